@@ -38,6 +38,7 @@ WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})
 """Hosts that a node can listen on, but nobody can connect to."""
 
 Durability = Literal["fsync", "os"]
+Join = Literal["auto", "ask"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 LogFormat = Literal["text", "json"]
 
@@ -128,6 +129,7 @@ _Addresses = Annotated[
 ]
 _DataDir = Annotated[Path, msgspec.Meta(description="the path of a directory")]
 _Durability = Annotated[Durability, msgspec.Meta(description='"fsync" or "os"')]
+_Join = Annotated[Join, msgspec.Meta(description='"auto" or "ask"')]
 _LogLevel = Annotated[LogLevel, msgspec.Meta(description='"debug", "info", "warning" or "error"')]
 _LogFormat = Annotated[LogFormat, msgspec.Meta(description='"text" or "json"')]
 
@@ -229,7 +231,11 @@ class NodeConfig:
         peer_addresses: by node id, addresses to dial instead of those that the nodes advertise.
         zone: nodes of one zone may fail together (a rack, a room), so the replicas of a key are
             spread over zones first.
-        weight: this node's share of the data relative to other nodes.
+            Counts when the node joins; `dynamo cluster change --zone` changes it later.
+        weight: this node's share of the data relative to other nodes. Counts when it joins;
+            `dynamo cluster change --weight` changes it later.
+        join: whether the cluster takes this node in by itself when it is new ("auto"), or waits for
+            `dynamo cluster change` ("ask"), for example to let it replace another node.
         durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
             operating system has it, so it survives the end of the process, but not of the machine.
         map_bytes_max: the largest size of the store on disk, in bytes. The file is sparse and
@@ -283,6 +289,7 @@ class NodeConfig:
     peer_addresses: _Addresses = field(default_factory=dict)
     zone: _Zone = ""
     weight: _Weight = 1
+    join: _Join = "auto"
     durability: _Durability = "fsync"
     map_bytes_max: _Bytes = 64 * 2**30
     queued_bytes_max: _Bytes = 64 * 2**20

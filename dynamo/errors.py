@@ -16,6 +16,8 @@
     `-- RequestError             a client's request was not done
         |-- BadRequest           the request is invalid (definite)
         |-- NotReady             this node does not serve yet (definite)
+        |-- PlacementPassed      a replica knows a newer placement of the key (definite)
+        |-- PlacementAhead       a replica does not know the placement yet (definite)
         |-- Overloaded           a limit was reached, nothing was tried (definite)
         |-- QuorumError          too few replicas answered: `needed`, `got`
         |-- DeadlineExceeded     the time ran out
@@ -138,6 +140,18 @@ class BadRequest(RequestError):
 
 class NotReady(RequestError):
     """The node has not joined its cluster yet."""
+
+    definite = True
+
+
+class PlacementPassed(RequestError):
+    """The key's replicas have changed since the placement that the request was made with."""
+
+    definite = True
+
+
+class PlacementAhead(RequestError):
+    """The request was made with a placement that the asked node does not know yet."""
 
     definite = True
 

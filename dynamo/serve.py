@@ -137,6 +137,7 @@ async def _run(settings: Settings, directory: DataDirectory, *, stop_on_eof: boo
                 f" peers on {config.rpc_address}"
             )
             await node.until_unfit()
+            say(f"node {config.node_id} holds nothing any more and has left the cluster")
     except asyncio.CancelledError:
         log.info("stopped")
 

@@ -86,6 +86,18 @@ def encode_bucket(bucket: Bucket) -> bytes:
     )
 
 
+def encode_type(bucket_type: bytes) -> bytes:
+    """The prefix that the encoded keys of this bucket type have, and no others."""
+    return bytes([len(bucket_type)]) + bucket_type
+
+
+def prefixes_of(encoded_key: bytes) -> tuple[bytes, bytes]:
+    """The prefixes of a valid key that name its bucket and its bucket type."""
+    type_end = 1 + encoded_key[0]
+    bucket_end = type_end + 2 + int.from_bytes(encoded_key[type_end : type_end + 2], "big")
+    return encoded_key[:bucket_end], encoded_key[:type_end]
+
+
 def encode_key(key: Key) -> bytes:
     """A key as bytes: length of type (1 byte), type, length of bucket (2), bucket, key.
 

@@ -102,7 +102,11 @@ class Shortfall(NamedTuple):
 
 
 class _Tally:
-    """Counts the nodes that have not answered yet."""
+    """Counts the nodes that have not answered yet.
+
+    `place` is the primary whose place the node takes: itself, or the one that it stands in for.
+    Only the tallies of partitions that move use it (`core/joint_quorum.py`).
+    """
 
     __slots__ = ("_waiting", "_waiting_primary")
 
@@ -110,7 +114,7 @@ class _Tally:
         self._waiting = 0
         self._waiting_primary = 0
 
-    def asked(self, *, primary: bool) -> None:
+    def asked(self, *, primary: bool, place: str = "") -> None:
         """A node was asked.
 
         If it replaces another node, report it before that node's failure.
@@ -147,14 +151,14 @@ class WriteTally(_Tally):
         self._acks_primary = 0
         self.acks = 0
 
-    def stored(self, *, primary: bool) -> None:
+    def stored(self, *, primary: bool, place: str = "") -> None:
         """A node has the write on disk."""
         self._answered(primary=primary)
         self.acks += 1
         if primary:
             self._acks_primary += 1
 
-    def failed(self, *, primary: bool) -> None:
+    def failed(self, *, primary: bool, place: str = "") -> None:
         """A node refused, was lost, or took too long."""
         self._answered(primary=primary)
 
@@ -219,14 +223,14 @@ class ReadTally(_Tally):
         self._not_found_primary = 0
         self.errors = 0
 
-    def found(self, *, primary: bool) -> None:
+    def found(self, *, primary: bool, place: str = "") -> None:
         """A node holds a state of the key, which may be a tombstone."""
         self._answered(primary=primary)
         self._good += 1
         if primary:
             self._good_primary += 1
 
-    def missing(self, *, primary: bool) -> None:
+    def missing(self, *, primary: bool, place: str = "") -> None:
         """A node holds nothing of the key."""
         self._answered(primary=primary)
         if not self._quorum.notfound_ok:
@@ -238,12 +242,12 @@ class ReadTally(_Tally):
         else:
             self._empty_stand_ins += 1
 
-    def failed(self, *, primary: bool) -> None:
+    def failed(self, *, primary: bool, place: str = "") -> None:
         """A node was lost or took too long."""
         self._answered(primary=primary)
         self.errors += 1
 
-    def retracted(self, *, primary: bool) -> None:
+    def retracted(self, *, primary: bool, place: str = "") -> None:
         """A node reported as `found` was lost before it sent the object."""
         self._good -= 1
         if primary:

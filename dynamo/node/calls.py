@@ -6,7 +6,14 @@ from collections.abc import Callable, Mapping
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
-from dynamo.errors import Corrupted, DynamoError, Overloaded, ProtocolError, StorageError
+from dynamo.errors import (
+    Corrupted,
+    DynamoError,
+    Overloaded,
+    PlacementPassed,
+    ProtocolError,
+    StorageError,
+)
 from dynamo.rpc.failures import FailureCode, to_error
 from dynamo.rpc.messages import (
     MISSING,
@@ -124,6 +131,13 @@ async def call_all(
     if requests:
         await all_in
     return {node: replies[node] for node in requests}
+
+
+def is_passed(reply: Reply | DynamoError) -> bool:
+    """Whether a node refused because the replicas of the key have changed since."""
+    if isinstance(reply, Failed):
+        return reply.code == FailureCode.PLACEMENT_PASSED
+    return isinstance(reply, PlacementPassed)
 
 
 def is_overloaded(reply: Reply | DynamoError) -> bool:

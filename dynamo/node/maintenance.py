@@ -38,6 +38,7 @@ class Maintenance:
         pacer: limits the rate of background work.
         handoff: delivers hints.
         anti_entropy: compares this node with others.
+        orphans: moves keys of which this node is no replica.
         scrubbing: checks the disk.
         tombstones: forgets deleted keys.
         divergence: reports whether all replicas are equal.
@@ -113,10 +114,11 @@ class Maintenance:
             counters,
             rng,
             is_serving=is_serving,
+            is_on=config.anti_entropy,
             interval_s=config.anti_entropy_interval_s,
             call_timeout_s=call_timeout_s,
         )
-        orphans = Orphans(
+        self.orphans = Orphans(
             view,
             stores.trees,
             stores.objects,
@@ -168,8 +170,8 @@ class Maintenance:
             self.scrubbing,
             tree_answers,
             tombstone_answers,
+            self.anti_entropy,
+            self.orphans,
         ]
         if config.tombstone_collection:
             self.parts += [rounds, self.tombstones]
-        if config.anti_entropy:
-            self.parts += [self.anti_entropy, orphans]

@@ -48,6 +48,12 @@ from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
 from dynamo.node.operations import Operations
 from dynamo.node.part import Asked, Handlers, Part, merged
+from dynamo.node.placement.epochs import Epochs
+from dynamo.node.placement.leaving import Leaving
+from dynamo.node.placement.plans import Plans
+from dynamo.node.placement.progress import OwnProgress
+from dynamo.node.placement.steering import Steering
+from dynamo.node.placement.voting import Voting
 from dynamo.node.repair.divergence import Divergence
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.replica import Replica
@@ -61,6 +67,7 @@ from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages import (
+    AskVote,
     ConfirmType,
     Failed,
     ForwardPut,
@@ -84,7 +91,9 @@ CHECK_S = 0.5
 
 JOIN_RETRY_S = 0.1
 
-_WRITES = frozenset({ReplicaPut, ReplicaPutPart, ForwardPut, TombstoneCollect, ConfirmType})
+_WRITES = frozenset(
+    {ReplicaPut, ReplicaPutPart, ForwardPut, TombstoneCollect, ConfirmType, AskVote}
+)
 """The requests that are refused from and by removed nodes."""
 
 
@@ -104,6 +113,7 @@ class Node:
         bucket_types: creates and activates bucket types.
         operations: reports for operators.
         removal: removes other nodes.
+        plans: changes the membership.
         maintenance: the background jobs.
         stores: the data on the node's disk.
         links: the connections to other nodes.
@@ -167,17 +177,31 @@ class Node:
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
         self.links = self._make_links(wire, frame_bytes_max)
+        self._epochs = Epochs(self.view, self._memory, self.links.peers)
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
-        self._joining = self._make_joining()
+        publisher = Publisher(self.view, self._memory, self.links.gossip)
+        self._voting = voting = self._make_voting(publisher)
+        progress = OwnProgress(
+            self.view,
+            self.stores.trees.ns,
+            swept=lambda: self.maintenance.orphans.swept,
+            voter=lambda: voting.voter,
+            size=lambda: engine.size,
+            waits=self.config.join == "ask",
+        )
+        steering = self._make_steering(voting)
+        self._joining = self._make_joining(steering)
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
+        self.maintenance.anti_entropy.on_whole += [self.stores.refill.compared, progress.compared]
         self.coordinator = self._make_coordinator()
         self.listing = self._make_listing()
-        publisher = Publisher(self.view, self._memory, self.links.gossip)
-        self.bucket_properties = BucketProperties(self.view, publisher)
+        self.bucket_properties = BucketProperties(self.view, publisher, steering.resize)
         self.bucket_types = self._make_bucket_types(publisher)
         self.removal = Removal(self.view, publisher)
+        self.plans = Plans(self.view, steering, voting, self.removal)
+        self._leaving = self._make_leaving(publisher)
 
         self._parts: list[Part] = [
             self._tasks,
@@ -186,6 +210,11 @@ class Node:
             self.stores,
             self.replica,
             self.links,
+            self._epochs,
+            voting,
+            progress,
+            steering,
+            self._leaving,
             self.listing,
             self.bucket_types,
             *self.maintenance.parts,
@@ -230,7 +259,7 @@ class Node:
 
     def _make_transfer(self) -> Transfer:
         return Transfer(
-            self.links.peers.send,
+            self._epochs.send,
             self.replica.get,
             self.replica.put,
             part_bytes_max=self.config.siblings_bytes_max,
@@ -257,7 +286,35 @@ class Node:
         """How long the previous process with this node's name may still seem to run."""
         return 3 * self.links.instances.silence_s
 
-    def _make_joining(self) -> Joining:
+    def _make_voting(self, publisher: Publisher) -> Voting:
+        return Voting(
+            self.view,
+            self._engine,
+            self._epochs,
+            publisher,
+            self.rng,
+            disk_was_lost=self.stores.refill.disk_was_lost,
+        )
+
+    def _make_steering(self, voting: Voting) -> Steering:
+        return Steering(
+            self.view, voting, self._send, self._loop.time, is_serving=lambda: self.serving
+        )
+
+    def _make_leaving(self, publisher: Publisher) -> Leaving:
+        return Leaving(
+            self.view,
+            self._own,
+            publisher,
+            self._engine,
+            self.stores.hints,
+            self._send,
+            self.maintenance.pacer,
+            is_serving=lambda: self.serving,
+            call_timeout_s=self.config.replica_timeout_s,
+        )
+
+    def _make_joining(self, steering: Steering) -> Joining:
         return Joining(
             self.view,
             self._own,
@@ -265,6 +322,7 @@ class Node:
             self.links.peers,
             self._loop.time,
             seeds=frozenset(self.links.seeds),
+            found=steering.found,
         )
 
     def _make_version_generator(self) -> VersionGenerator:
@@ -300,7 +358,7 @@ class Node:
             self._versions,
             self.replica,
             WholeContexts(self.view.me, self.stores.known, self._send),
-            self.links.peers,
+            self._epochs,
             self._send,
             self.stats,
             self.maintenance.pacer,
@@ -360,6 +418,7 @@ class Node:
         for fact in self._memory.load():
             try:
                 self.view.learn(fact)
+                self._epochs.stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.view.on_change.append(self._on_fact)
@@ -372,11 +431,10 @@ class Node:
             data_dir=self.config.data_dir,
             taken_s_max=self._name_taken_s_max,
         )
+        await self._voting.remember()
         await self.links.listen()
         self._own.announce()
         self.links.keep()
-        if self.config.anti_entropy:
-            self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
         for part in self._parts:
             for name, job in part.jobs().items():
                 self._tasks.repeat(job, name)
@@ -387,7 +445,7 @@ class Node:
             await self._joining.join()
             await self._store_membership()
             self._serves = True
-            log.info("joined", extra={"members": len(self.view.membership.holders())})
+            log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:
             self._join_failure = error
             raise
@@ -411,7 +469,7 @@ class Node:
                 await asyncio.sleep(JOIN_RETRY_S)
 
     async def joined(self) -> None:
-        """Wait until this node has its tokens and serves.
+        """Wait until this node serves.
 
         Raises:
             StartupError: it cannot join.
@@ -428,6 +486,8 @@ class Node:
         return self._serves and self._unfit() is None
 
     def _unfit(self) -> str | None:
+        if self._leaving.has_left:
+            return "it has left the cluster"
         if self._own.removed:
             return "it was removed from the cluster"
         if self._own.displaced:
@@ -437,14 +497,14 @@ class Node:
         return None
 
     async def until_unfit(self) -> None:
-        """Wait until this node cannot serve any more, because it was removed or its disk failed.
+        """Wait until this node has left its cluster.
 
         It should be stopped then, because other nodes send it requests as long as it runs.
 
         Raises:
-            StartupError: always, with the reason.
+            StartupError: it cannot serve any more, because it was removed or its disk failed.
         """
-        while True:
+        while not self._leaving.has_left:
             if (reason := self._unfit()) is not None:
                 raise StartupError(f"{self.view.me} stops: {reason}")
             await asyncio.sleep(CHECK_S)
@@ -467,6 +527,7 @@ class Node:
                 raise NotReady(f"{peer} was removed from the cluster")
             if self._own.removed:
                 raise NotReady(f"{self.view.me} was removed from the cluster")
+        self._epochs.check(request)
         self._handlers_for_peers[kind](request, Asked(peer, deadline_s, respond))
 
     def _on_forward(self, request: ForwardPut, asked: Asked) -> None:
@@ -495,6 +556,7 @@ class Node:
 
         asked = Asked(node, self._loop.time() + timeout_s, respond)
         try:
+            self._epochs.check(request)
             self._handlers[type(request)](request, asked)
         except DynamoError as error:
             self._loop.call_soon(on_reply, node, error)

@@ -122,7 +122,7 @@ class Transfer(Part):
     # -- writing ---------------------------------------------------------------------------------
 
     def _put(self, node: NodeId, request: ReplicaPut, timeout_s: float, on_reply: OnReply) -> None:
-        key, state, stands_in_for = request
+        key, state, stands_in_for, epoch = request
         timeout_s = self._timeout_s(timeout_s, len(state))
         if self.fits(state):
             self._send(node, request, timeout_s, on_reply)
@@ -140,7 +140,7 @@ class Transfer(Part):
                     on_reply(node, reply)
 
             data = state[offset:end]
-            part = ReplicaPutPart(key, stands_in_for, number, offset, len(state), data)
+            part = ReplicaPutPart(key, stands_in_for, number, offset, len(state), data, epoch)
             self._send_until(node, part, until_s, stored)
 
         send_part(0)
@@ -174,7 +174,7 @@ class Transfer(Part):
         version = b""
 
         def ask() -> None:
-            part = ReplicaGetPart(request.key, request.stands_in_for, len(state))
+            part = ReplicaGetPart(request.key, request.stands_in_for, len(state), request.epoch)
             self._send_until(node, part, until_s, received)
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:

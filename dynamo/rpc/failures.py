@@ -15,6 +15,8 @@ from dynamo.errors import (
     DynamoError,
     NotReady,
     Overloaded,
+    PlacementAhead,
+    PlacementPassed,
     QuorumError,
     RequestError,
     StorageError,
@@ -37,6 +39,8 @@ class FailureCode(enum.IntEnum):
     COMMIT = 7
     CORRUPTED = 8
     CODEC = 9
+    PLACEMENT_PASSED = 10
+    PLACEMENT_AHEAD = 11
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -51,6 +55,8 @@ _CODES: dict[type, FailureCode] = {
     CommitFailed: FailureCode.COMMIT,
     Corrupted: FailureCode.CORRUPTED,
     CodecError: FailureCode.CODEC,
+    PlacementPassed: FailureCode.PLACEMENT_PASSED,
+    PlacementAhead: FailureCode.PLACEMENT_AHEAD,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -62,6 +68,8 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.COMMIT: CommitFailed,
     FailureCode.CORRUPTED: Corrupted,
     FailureCode.CODEC: CodecError,
+    FailureCode.PLACEMENT_PASSED: PlacementPassed,
+    FailureCode.PLACEMENT_AHEAD: PlacementAhead,
 }
 
 

@@ -12,10 +12,14 @@ from typing import Any, NamedTuple, get_type_hints
 
 from dynamo.errors import ProtocolError
 
-PROTOCOL_VERSION = 5
+PROTOCOL_VERSION = 6
 
 MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""
+
+ANY_EPOCH = 0
+"""Instead of the epoch of the sender's placement: the answer counts towards no quorum, so a replica
+need not know the same placement (`node/placement/epochs.py`)."""
 
 
 # -- requests ------------------------------------------------------------------------------------
@@ -32,11 +36,13 @@ class ReplicaPut(NamedTuple):
         key: encoded key.
         state: encoded siblings.
         stands_in_for: store the state as a hint for this node; "" for the peer's own copy.
+        epoch: of the sender's placement.
     """
 
     key: bytes
     state: bytes
     stands_in_for: str
+    epoch: int = ANY_EPOCH
 
 
 class ReplicaGet(NamedTuple):
@@ -46,11 +52,13 @@ class ReplicaGet(NamedTuple):
         key: encoded key.
         stands_in_for: read the hint for this node; "" for the peer's own copy.
         version_only: answer with the clock instead of the whole state.
+        epoch: of the sender's placement.
     """
 
     key: bytes
     stands_in_for: str
     version_only: bool
+    epoch: int = ANY_EPOCH
 
 
 class ReplicaPutPart(NamedTuple):
@@ -65,6 +73,7 @@ class ReplicaPutPart(NamedTuple):
         offset: where the part begins in the encoded state.
         size_bytes: of the whole state.
         data: the part.
+        epoch: see `ReplicaPut`.
     """
 
     key: bytes
@@ -73,6 +82,7 @@ class ReplicaPutPart(NamedTuple):
     offset: int
     size_bytes: int
     data: bytes
+    epoch: int = ANY_EPOCH
 
 
 class ReplicaGetPart(NamedTuple):
@@ -82,11 +92,13 @@ class ReplicaGetPart(NamedTuple):
         key: encoded key.
         stands_in_for: see `ReplicaGet`.
         offset: where the part begins in the encoded state.
+        epoch: see `ReplicaGet`.
     """
 
     key: bytes
     stands_in_for: str
     offset: int
+    epoch: int = ANY_EPOCH
 
 
 class ForwardPut(NamedTuple):
@@ -100,6 +112,7 @@ class ForwardPut(NamedTuple):
         policy: the bucket's conflict policy, a `Conflicts` number.
         return_state: return the state after the write.
         trace: return a receipt.
+        epoch: of the sender's placement.
     """
 
     key: bytes
@@ -109,6 +122,7 @@ class ForwardPut(NamedTuple):
     policy: int
     return_state: bool
     trace: bool
+    epoch: int = ANY_EPOCH
 
 
 class GossipOffer(NamedTuple):
@@ -154,6 +168,7 @@ class ListKeys(NamedTuple):
             Ignored for hints.
         stands_in_for: list the hints for this node; "" for the peer's own copies.
         policy: a `Conflicts` number; decides which keys are live.
+        epoch: of the sender's placement.
     """
 
     partition: int
@@ -163,6 +178,7 @@ class ListKeys(NamedTuple):
     buckets_only: bool
     stands_in_for: str
     policy: int
+    epoch: int = ANY_EPOCH
 
 
 class ReadTrees(NamedTuple):
@@ -173,11 +189,13 @@ class ReadTrees(NamedTuple):
         partitions: one bit for each partition, partition 0 in the lowest bit of the first byte. The
             trees of these partitions form one tree (`core/merkle.py`).
         nodes: numbers of the tree nodes to read.
+        epoch: of the sender's placement.
     """
 
     n: int
     partitions: bytes
     nodes: list[int]
+    epoch: int = ANY_EPOCH
 
 
 class ListTreeKeys(NamedTuple):
@@ -189,6 +207,7 @@ class ListTreeKeys(NamedTuple):
         nodes: numbers of tree nodes, ascending, none below another.
         after: the last key of the previous page; b"" for the first page.
         limit: the most keys to examine.
+        epoch: see `ReadTrees`.
     """
 
     n: int
@@ -196,6 +215,61 @@ class ListTreeKeys(NamedTuple):
     nodes: list[int]
     after: bytes
     limit: int
+    epoch: int = ANY_EPOCH
+
+
+class ReadStates(NamedTuple):
+    """Reads the peer's copies of several keys. Answered by `StatesHeld`.
+
+    Attributes:
+        keys: encoded keys.
+    """
+
+    keys: list[bytes]
+
+
+class ReadDigests(NamedTuple):
+    """Reads the digests of the peer's copies of several keys. Answered by `DigestsHeld`.
+
+    Attributes:
+        keys: encoded keys.
+    """
+
+    keys: list[bytes]
+
+
+class LearnPlacement(NamedTuple):
+    """Tells the peer a placement. Answered by `Done` once it uses it or a newer one.
+
+    Attributes:
+        fact: encoded fact.
+    """
+
+    fact: bytes
+
+
+class ReadPlacement(NamedTuple):
+    """Asks for the placement that the peer uses. Answered by `PlacementHeld`."""
+
+
+class AskVote(NamedTuple):
+    """Asks the peer to vote on the next placement. Answered by `VoteGiven`.
+
+    Attributes:
+        epoch: of the current placement.
+        number: with `by` the ballot (`core/cluster/agreement.py`).
+        by: the node that proposes.
+        placement: the encoded fact to accept; b"" in the first phase.
+    """
+
+    epoch: int
+    number: int
+    by: str
+    placement: bytes
+
+
+class ReadProgress(NamedTuple):
+    """Asks how far the peer's part in the current move is. Answered by `ProgressMade`."""
 
 
 class TombstoneRound(NamedTuple):
@@ -376,6 +450,86 @@ class TreeKeys(NamedTuple):
     last: bytes
 
 
+class StatesHeld(NamedTuple):
+    """A node's copies of the first of the keys asked for, as many as fit into one message.
+
+    Attributes:
+        states: encoded; `MISSING` for a key that the node does not hold. Empty if the first one is
+            too large or damaged, and has to be read with `ReplicaGet`.
+    """
+
+    states: list[bytes]
+
+
+class DigestsHeld(NamedTuple):
+    """The digests of a node's copies, which are on its disk.
+
+    Attributes:
+        digests: for each key asked for; 0 if the node has no readable copy.
+    """
+
+    digests: list[int]
+
+
+class PlacementHeld(NamedTuple):
+    """The placement that a node uses.
+
+    Attributes:
+        fact: encoded fact; b"" if it has none.
+    """
+
+    fact: bytes
+
+
+class VoteGiven(NamedTuple):
+    """A vote, which the node has stored.
+
+    Attributes:
+        voter: identifies the memory of its votes.
+        promised_number: with `promised_by` the highest ballot that it has promised.
+        promised_by: see there.
+        accepted_number: with `accepted_by` the ballot of the placement that it has accepted; 0 if
+            it has accepted none.
+        accepted_by: see there.
+        placement: the encoded fact that it has accepted.
+    """
+
+    voter: bytes
+    promised_number: int
+    promised_by: str
+    accepted_number: int
+    accepted_by: str
+    placement: bytes
+
+
+class ProgressMade(NamedTuple):
+    """A node's part in the current move (`core/cluster/placement.py`).
+
+    Attributes:
+        voter: identifies the memory of its votes.
+        epoch: of the placement that it uses.
+        compared: nodes with which it was compared completely.
+        since: for each of these, the epoch in which this began.
+        ns: all numbers of replicas that keys may have, as far as it knows.
+        swept: the epoch in which it began to hand over all keys of which it is no replica, and did.
+        facts: the hash of all facts that it knows.
+        held_bytes: the size of its data.
+        room_bytes: how much more fits on its disk.
+        waits: whether it is only taken in if an operator says so.
+    """
+
+    voter: bytes
+    epoch: int
+    compared: list[str]
+    since: list[int]
+    ns: list[int]
+    swept: int
+    facts: bytes
+    held_bytes: int
+    room_bytes: int
+    waits: bool
+
+
 class TombstoneClock(NamedTuple):
     """The clock of a node.
 
@@ -449,6 +603,12 @@ Request = (
     | ListKeys
     | ReadTrees
     | ListTreeKeys
+    | ReadStates
+    | ReadDigests
+    | LearnPlacement
+    | ReadPlacement
+    | AskVote
+    | ReadProgress
     | TombstoneRound
     | TombstonePartitions
     | TombstoneAsk
@@ -466,6 +626,11 @@ Reply = (
     | KeysPage
     | TreeDigests
     | TreeKeys
+    | StatesHeld
+    | DigestsHeld
+    | PlacementHeld
+    | VoteGiven
+    | ProgressMade
     | TombstoneClock
     | HeldPartitions
     | TombstoneStands
@@ -492,6 +657,12 @@ _NUMBERS: dict[type[Message], int] = {
     TombstonePartitions: 19,
     TombstoneAsk: 20,
     ReplicaPutPart: 21,
+    LearnPlacement: 22,
+    ReadPlacement: 23,
+    AskVote: 24,
+    ReadProgress: 25,
+    ReadStates: 26,
+    ReadDigests: 27,
     Done: 64,
     Held: 65,
     PutDone: 66,
@@ -504,6 +675,11 @@ _NUMBERS: dict[type[Message], int] = {
     TypeHeld: 78,
     HeldPart: 79,
     HeldLarge: 83,
+    PlacementHeld: 84,
+    VoteGiven: 85,
+    ProgressMade: 86,
+    StatesHeld: 87,
+    DigestsHeld: 88,
     TombstoneClock: 80,
     HeldPartitions: 81,
     TombstoneStands: 82,

@@ -61,6 +61,18 @@ KEY_BYTES_MAX = 511
 """LMDB's limit. All engines have it, so that simulations meet it too."""
 
 
+class Size(NamedTuple):
+    """The size of a store.
+
+    Attributes:
+        held_bytes: what it takes on the disk.
+        room_bytes: how much more fits.
+    """
+
+    held_bytes: int
+    room_bytes: int
+
+
 class Engine(Protocol):
     """What a node needs of its disk. All methods are called on the event loop and return at once.
 
@@ -118,6 +130,11 @@ class Engine(Protocol):
     @property
     def queued_bytes(self) -> int:
         """Bytes of batches that are not durable yet."""
+        ...
+
+    @property
+    def size(self) -> Size:
+        """How much is stored."""
         ...
 
     @property

@@ -19,7 +19,9 @@ from collections.abc import Callable, Sequence
 
 from dynamo.errors import CommitFailed, StorageError
 from dynamo.storage.commits import Commit, CommitQueue
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Table
+from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Size, Table
+
+_ROOM_BYTES = 2**40
 
 
 class Disk:
@@ -35,6 +37,11 @@ class Disk:
         self._kept: Disk | None = None  # what a power cut leaves, if `lie` was called
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
         self._keys: dict[Table, list[bytes]] = {table: [] for table in Table}  # sorted
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of all values."""
+        return sum(len(value) for table in self._values.values() for value in table.values())
 
     def copy(self) -> "Disk":
         """All that is on it now, on a disk of its own."""
@@ -177,6 +184,11 @@ class MemoryEngine:
     @property
     def queued_bytes(self) -> int:
         return self._queue.queued_bytes
+
+    @property
+    def size(self) -> Size:
+        """How much is stored."""
+        return Size(self._disk.held_bytes, _ROOM_BYTES)
 
     @property
     def commit_counts(self) -> CommitCounts:

@@ -17,7 +17,7 @@ from typing import Any, Final
 from dynamo.core import conflicts
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.facts import Fact, FactBook
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import decode_value, only_tombstones
 from dynamo.core.ids import ACTOR_BYTES, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -100,12 +100,12 @@ def keeps_hints_in_memory() -> Iterator[None]:
 def counts_stand_ins_in_strict_mode() -> Iterator[None]:
     """Whoever takes a write counts, whether it may stand in or not."""
 
-    def wrong_slots(right: Wrong) -> Wrong:
-        def slots(view: ClusterView, key: bytes, n: int, *, sloppy: bool) -> tuple[Slot, ...]:
-            found: tuple[Slot, ...] = right(view, key, n, sloppy=True)
+    def wrong_route(right: Wrong) -> Wrong:
+        def route(view: ClusterView, key: bytes, n: int, *, sloppy: bool) -> Route:
+            found: Route = right(view, key, n, sloppy=True)
             return found
 
-        return slots
+        return route
 
     def wrong_stand_ins(right: Wrong) -> Wrong:
         def stand_ins(it: Coordinator, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
@@ -115,7 +115,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
         return stand_ins
 
     with (
-        replaced(ClusterView, "slots", wrong_slots),
+        replaced(ClusterView, "route", wrong_route),
         replaced(Coordinator, "_stand_ins", wrong_stand_ins),
     ):
         yield

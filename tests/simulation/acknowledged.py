@@ -70,7 +70,7 @@ def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId)
     It is where it is a primary of the key, or can reach none.
     """
     key, asked = key_of(name), world.node(node)
-    slots = asked.view.slots(encode_key(key), quorum.n, sloppy=quorum.sloppy)
+    slots = asked.view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy).slots
     takers = [slot.node for slot in slots if slot.stands_in_for is None]
     if takers and node not in takers:
         return frozenset()

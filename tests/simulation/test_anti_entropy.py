@@ -18,7 +18,6 @@ from dynamo.errors import BadRequest
 from dynamo.node.calls import Send
 from dynamo.node.node import Node
 from dynamo.node.repair import orphans
-from dynamo.node.repair.anti_entropy import AntiEntropy
 from dynamo.storage.engine import Table
 from tests.simulation.asking import get, key_of, put, seen_in
 from tests.simulation.copies import held, primaries
@@ -287,24 +286,6 @@ def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) 
         await healed(world, names)
 
     in_world(seed, FOUR, scenario)
-
-
-def test_orphans_bring_a_new_node_its_share_by_themselves(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def compares_nothing(*_: object) -> bool:
-        return False
-
-    async def scenario(world: World) -> None:
-        await asyncio.gather(*(world.start(name) for name in world.names[:3]))
-        await world.all_well()
-        names = keys(100)
-        await put_all(world, names, "x")
-        await world.start_all()
-        await healed(world, names)
-
-    monkeypatch.setattr(AntiEntropy, "exchange", compares_nothing)
-    in_world(1, FOUR, scenario)
 
 
 def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> None:

@@ -39,7 +39,7 @@ def test_everybody_hears_of_a_removal_and_the_ring_goes_on_without_the_node() ->
         await world.start_all()
         await remove_down(world, N3)
         await until(lambda: states(world, N3) == {MemberState.REMOVED}, within_s=10)
-        assert all(N3 not in node.ring.nodes for node in world.running())
+        await until(lambda: all(N3 not in node.ring.nodes for node in world.running()), within_s=10)
 
     in_world(1, FOUR, scenario)
 

@@ -233,10 +233,13 @@ class World:
         Raises:
             TimeoutError: they do not.
         """
-        async with asyncio.timeout(within_s):
-            for node in self.running():
-                await self.call(node.view.me, lambda node: node.joined())
-            await until(lambda: not self.unwell(), within_s=within_s)
+        try:
+            async with asyncio.timeout(within_s):
+                for node in self.running():
+                    await self.call(node.view.me, lambda node: node.joined())
+                await until(lambda: not self.unwell(), within_s=within_s)
+        except TimeoutError as error:
+            raise TimeoutError("; ".join(["not all is well", *self.unwell()])) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
         """Kill the node; `silent`: its machine loses power, so that nobody is told."""
@@ -398,6 +401,21 @@ class World:
         ]
         if len(self.views()) > 1:
             found.append("the nodes know different facts")
+        return found + self.unsettled()
+
+    def unsettled(self) -> list[str]:
+        """Nodes that wait to be taken in, and moves that have not ended, unless they wait for a
+        node that does not run."""
+        found = []
+        running = {node.view.me for node in self.running()}
+        for node in self.running():
+            placement = node.ring.placement
+            if placement is None or not running.issuperset(placement.voters):
+                continue
+            if node.view.me not in placement.members:
+                found.append(f"{node.view.me} is not taken in")
+            if placement.targets:
+                found.append(f"{node.view.me} knows of {len(placement.targets)} moving partitions")
         return found
 
     def views(self) -> set[bytes]:

@@ -114,6 +114,11 @@ class PropertyBook:
 
     # -- types -----------------------------------------------------------------------------------
 
+    def ns(self) -> set[int]:
+        """All numbers of replicas that keys may have."""
+        everything = (*self._types.values(), *self._waiting.values(), *self._buckets.values())
+        return {properties.n_val for properties in everything}
+
     def types(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
         active = dict.fromkeys(self._types, True) | dict.fromkeys(self._waiting, False)

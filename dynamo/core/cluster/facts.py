@@ -52,6 +52,7 @@ A join is commutative, associative and idempotent, and equal results have equal 
 """
 
 MEMBER = b"m"
+PLACEMENT = b"r"
 PROPERTIES = b"p"
 TYPE = b"t"
 

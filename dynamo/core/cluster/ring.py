@@ -1,24 +1,20 @@
-"""The ring, which places keys: partitions, owners, preference lists and stand-ins.
+"""The ring, which finds the nodes of a key: its partition, its primaries, and their stand-ins.
 
 The key space is a circle of Q equal partitions, the unit of placement, transfer and comparison
-(Dynamo 6.2, strategy 3). A token is a partition that a member took when it joined. A clockwise walk
-from a partition meets the tokens of the nodes that hold it, nearest first (4.2, 4.3):
-
-    partition   0 1 2 3 4 5 6 7
-    token         A     B   C        A owns 7 0 1, B owns 2 3 4, C owns 5 6
-
-A ring is a pure function of its members. There is no master and no ring file; nodes that know the
-same members compute the same ring. `dynamo.core.cluster.tokens` chooses the tokens of joining
-nodes.
+(Dynamo 6.2, strategy 3). Who holds them is agreed upon (`placement.py`); a ring looks it up.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from functools import lru_cache
+from itertools import permutations
+from typing import NamedTuple
 
 from mmh3 import hash64
 
-from dynamo.core.ids import NodeId
+from dynamo.core.cluster.dealing import Replicas
+from dynamo.core.cluster.placement import Placement
+from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -26,25 +22,8 @@ PARTITIONS_MAX = 2**16
 
 _HASH_BITS = 64
 
-_Node = TypeVar("_Node")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RingMember:
-    """The part of a member's record that decides placement.
-
-    Attributes:
-        tokens: the partitions that it took when it joined; without tokens it owns nothing.
-        weight: its share of the load relative to other members, at least 1. Used only to choose
-            tokens.
-        zone: nodes of one zone may fail together. "" is a zone like any other: a cluster without
-            zones has one, which changes nothing.
-    """
-
-    node_id: NodeId
-    tokens: tuple[int, ...] = ()
-    weight: int = 1
-    zone: str = ""
+_SPREAD = 0x9E3779B1
+"""Spreads neighbouring partitions over all members, so that these stand in equally often."""
 
 
 class Slot(NamedTuple):
@@ -63,99 +42,120 @@ class PreferenceList:
     """All nodes of the ring in the order in which one partition prefers them.
 
     Attributes:
-        primaries: the first n nodes, which hold the partition; the first one owns it.
+        primaries: the nodes that hold the partition, newcomers last. The first one owns it.
+        newcomers: those of them that are still copying it. They coordinate no writes.
+        sets: while the partition moves, its old and its new replicas (`joint_quorum.py`).
         stand_ins: the other nodes, best first.
         slots: the result of `Ring.slots` if all primaries are reachable.
     """
 
     primaries: tuple[NodeId, ...]
+    newcomers: tuple[NodeId, ...] = ()
+    sets: tuple[Set[NodeId], ...] = ()
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
+
+
+class Route(NamedTuple):
+    """The nodes that a request goes to.
+
+    Attributes:
+        slots: the nodes to ask.
+        preference: the preference list that they were taken from.
+        epoch: of the placement; the request names it.
+    """
+
+    slots: tuple[Slot, ...]
+    preference: PreferenceList
+    epoch: int
+
+    def is_coordinator(self, node: NodeId) -> bool:
+        """Whether a node can coordinate a write from its own copy."""
+        return (node, None) in self.slots and node not in self.preference.newcomers
 
 
 class Ring:
     """The placement of all partitions.
 
-    Preference lists are computed on first use and cached, one for each token and n.
+    Preference lists are computed on first use and cached.
 
     Attributes:
         partitions: Q.
-        nodes: the nodes that own partitions, sorted by id.
+        placement: what the ring follows from; None before the cluster has one.
+        epoch: its number; 0 without one.
+        nodes: the nodes that hold partitions or will, sorted by id.
     """
 
-    def __init__(self, members: Iterable[RingMember], partitions: int) -> None:
-        """The ring of these members, in any order.
+    def __init__(self, partitions: int, placement: Placement | None = None) -> None:
+        """The ring of a placement.
 
         Raises:
             ConfigError: `partitions` is not a power of two up to `PARTITIONS_MAX`.
         """
         check_partitions(partitions)
-        members = sorted(members, key=lambda member: member.node_id)
-        owners = token_owners(members, partitions)
-        owning = set(owners.values())
         self.partitions = partitions
-        self.nodes = tuple(sorted(owning))
+        self.placement = placement
+        self.epoch = 0 if placement is None else placement.epoch
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
-        self._tokens = sorted(owners)
-        self._owners = [owners[token] for token in self._tokens]
-        self._token_at = _nearest_tokens(self._tokens, partitions)
-        self._zones = {m.node_id: m.zone for m in members if m.node_id in owning}
-        self._lost = {
-            m.node_id: lost
-            for m in members
-            if (lost := tuple(token for token in m.tokens if owners[token] != m.node_id))
-        }
         self._lists: dict[int, dict[int, PreferenceList]] = {}
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Ring):
-            return NotImplemented
-        mine = self.partitions, self._tokens, self._owners, self._zones, self._lost
-        return mine == (
-            other.partitions,
-            other._tokens,
-            other._owners,
-            other._zones,
-            other._lost,
-        )
+        self._shared: dict[int, dict[NodeId, dict[NodeId, list[int]]]] = {}
+        self._others: list[NodeId] = []
+        self.nodes: tuple[NodeId, ...] = ()
+        if placement is not None:
+            assert len(placement.replicas) == partitions, "the placement is of another ring"
+            targets = frozenset().union(*set(placement.targets.values()))
+            self.nodes = tuple(sorted(placement.voters | targets))
+            self._others = sorted(placement.shares)
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
         return hash64(encoded_key, signed=False)[0] >> self._hash_shift
 
-    def preference_list(self, partition: int, n: int) -> PreferenceList:
-        """The primaries and stand-ins of a partition.
+    def changed(self, partition: int) -> int:
+        """The epoch in which the replica sets of a partition changed last; 0 without any."""
+        return 0 if self.placement is None else self.placement.changed[partition]
 
-        The nodes of the clockwise walk, reordered by `spread_over_zones`. A larger n only appends
-        primaries.
+    def is_moving(self, partition: int) -> bool:
+        """Whether new replicas are copying a partition."""
+        return self.placement is not None and partition in self.placement.targets
+
+    def preference_list(self, partition: int, n: int, placed: int = 0) -> PreferenceList:
+        """The primaries and stand-ins of a partition. A larger n only appends primaries.
+
+        `placed` is the number of replicas before a change that is under way; 0 if there is none.
         """
-        token = self._token_at[partition]
+        number = n + (placed << 16)
         try:
-            return self._lists[n][token]
+            return self._lists[number][partition]
         except KeyError:
-            made = self._preference_list(token, n)
-            self._lists.setdefault(n, {})[token] = made
+            made = self._preference_list(partition, n, placed or n)
+            self._lists.setdefault(number, {})[partition] = made
             return made
 
-    def slots(self, partition: int, n: int, reachable: Container[NodeId]) -> tuple[Slot, ...]:
+    def placed(self, encoded_key: bytes) -> int:
+        """The number of replicas that a key had before a change under way; 0 without one."""
+        if self.placement is None or not self.placement.resized:
+            return 0
+        found = map(self.placement.resized.get, prefixes_of(encoded_key))
+        return next((resize.placed for resize in found if resize is not None), 0)
+
+    def slots(
+        self, partition: int, n: int, reachable: Container[NodeId], placed: int = 0
+    ) -> tuple[Slot, ...]:
         """The slots of a partition for a sloppy quorum, in the order of its primaries (Dynamo 4.6).
 
         The next reachable stand-in replaces each unreachable primary. If none is left, the primary
         has no slot.
         """
-        preference = self.preference_list(partition, n)
+        preference = self.preference_list(partition, n, placed)
         for node in preference.primaries:
             if node not in reachable:
                 return _slots_around(preference, reachable)
         return preference.slots
 
-    def lost_tokens(self, node: NodeId) -> tuple[int, ...]:
-        """The tokens of `node` that a member with a lower id also claims, and therefore gets."""
-        return self._lost.get(node, ())
-
     def owners(self) -> tuple[NodeId, ...]:
         """The owner of each partition, the first in its preference list; () without nodes."""
-        return tuple(self._owners[token] for token in self._token_at) if self._owners else ()
+        return () if self.placement is None else tuple(one[0] for one in self.placement.replicas)
 
     def loads(self, n: int) -> dict[NodeId, int]:
         """The number of partitions that each node holds as a primary."""
@@ -165,15 +165,72 @@ class Ring:
                 loads[node] += 1
         return loads
 
-    def _preference_list(self, token: int, n: int) -> PreferenceList:
+    def listed(self, n: int) -> list[Replicas]:
+        """The nodes that serve each partition for buckets with n replicas."""
+        assert self.placement is not None, "the cluster is not founded yet"
+        served = enumerate(self.placement.replicas)
+        return [self._all_nodes(partition, replicas)[:n] for partition, replicas in served]
+
+    def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
+        """The partitions that `node` has in common with each other node, in order."""
+        if n not in self._shared:
+            self._shared[n] = self._shared_by_all(n)
+        return self._shared[n].get(node, {})
+
+    def _shared_by_all(self, n: int) -> dict[NodeId, dict[NodeId, list[int]]]:
+        shared: dict[NodeId, dict[NodeId, list[int]]] = {}
+        for partition in range(self.partitions):
+            primaries = self.preference_list(partition, n).primaries
+            for one, other in permutations(primaries, 2):
+                shared.setdefault(one, {}).setdefault(other, []).append(partition)
+        return shared
+
+    def _preference_list(self, partition: int, n: int, placed: int) -> PreferenceList:
         assert n > 0, "a partition has at least one primary"
-        walk = dict.fromkeys(self._owners[token:] + self._owners[:token])
-        nodes = tuple(spread_over_zones(list(walk), self._zones))
+        if self.placement is None:
+            return PreferenceList(primaries=(), stand_ins=(), slots=())
+        replicas = self.placement.replicas[partition]
+        nodes = self._all_nodes(partition, replicas)
+        old, stand_ins = nodes[:placed], nodes[placed:]
+        newcomers: Replicas = ()
+        sets: tuple[Set[NodeId], ...] = ()
+        target = self.placement.targets.get(partition)
+        if target is not None or placed != n:
+            new = self._all_nodes(partition, target or replicas)[:n]
+            newcomers = tuple(node for node in new if node not in old)
+            if set(new) != set(old):
+                sets = frozenset(old), frozenset(new)
+                stand_ins = tuple(node for node in stand_ins if node not in newcomers)
+        primaries = old + newcomers
         return PreferenceList(
-            primaries=nodes[:n],
-            stand_ins=nodes[n:],
-            slots=tuple(Slot(node) for node in nodes[:n]),
+            primaries=primaries,
+            newcomers=newcomers,
+            sets=sets,
+            stand_ins=stand_ins,
+            slots=tuple(Slot(node) for node in primaries),
         )
+
+    def _all_nodes(self, partition: int, replicas: Replicas) -> Replicas:
+        """The replicas of a partition, then all other members, those of other zones first."""
+        assert self.placement is not None
+        others = self._others
+        if len(others) <= len(replicas) and set(replicas).issuperset(others):
+            return replicas
+        start = (partition * _SPREAD >> 7) % len(others)
+        members, met = self.placement.members, dict[str, int]()
+        rounds: dict[NodeId, int] = {}
+        for node in dict.fromkeys((*replicas, *others[start:], *others[:start])):
+            seat = members.get(node)
+            zone = "" if seat is None else seat.zone
+            rounds[node] = met[zone] = met.get(zone, 0) + 1
+        rest = [node for node in rounds if node not in replicas]
+        return (*replicas, *sorted(rest, key=rounds.__getitem__))
+
+
+@lru_cache(maxsize=8)  # the nodes of a simulation share them
+def ring_of(placement: Placement) -> Ring:
+    """The ring of a placement."""
+    return Ring(len(placement.replicas), placement)
 
 
 def check_partitions(partitions: int) -> None:
@@ -186,38 +243,6 @@ def check_partitions(partitions: int) -> None:
         raise ConfigError(
             f"partitions is {partitions}, but must be a power of two up to {PARTITIONS_MAX}"
         )
-
-
-def token_owners(members: Iterable[RingMember], partitions: int) -> dict[int, NodeId]:
-    """The owner of each token. If two members claim one, it belongs to the lower node id."""
-    owners: dict[int, NodeId] = {}
-    for member in sorted(members, key=lambda member: member.node_id):
-        for token in member.tokens:
-            assert 0 <= token < partitions, f"{member.node_id} claims partition {token}"
-            owners.setdefault(token, member.node_id)
-    return owners
-
-
-def spread_over_zones(walk: Sequence[_Node], zones: Mapping[_Node, str]) -> list[_Node]:
-    """Reorder the nodes of a walk so that its first nodes are in as many zones as possible.
-
-    First comes the nearest node of every zone, then the second nearest of every zone, and so on.
-    The nodes of each such round keep the order of the walk.
-    """
-    met: dict[str, int] = {}
-    rounds: dict[_Node, int] = {}
-    for node in walk:
-        zone = zones[node]
-        rounds[node] = met[zone] = met.get(zone, 0) + 1
-    return sorted(walk, key=rounds.__getitem__)
-
-
-def _nearest_tokens(tokens: Sequence[int], partitions: int) -> list[int]:
-    """For each partition, the index of the token that a clockwise walk meets first."""
-    nearest: list[int] = []
-    for index, token in enumerate(tokens):
-        nearest += [index] * (token + 1 - len(nearest))
-    return nearest + [0] * (partitions - len(nearest))
 
 
 def _slots_around(preference: PreferenceList, reachable: Container[NodeId]) -> tuple[Slot, ...]:

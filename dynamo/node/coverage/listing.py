@@ -10,13 +10,11 @@ when the client has taken what came before.
 """
 
 import logging
-import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
-from dynamo.core.cluster.facts import Fact
 from dynamo.core.conflicts import visible_values
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket
@@ -24,7 +22,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
-from dynamo.node.coverage.scans import RING_YOUNG_S, Coverage, Scan
+from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 
@@ -67,17 +65,9 @@ class Listing(Part):
         self._clock_s = clock_s
         self._replica_timeout_s = replica_timeout_s
         self._at_work = 0
-        self._ring = view.ring
-        self._ring_changed_s = -math.inf
-        view.on_change.append(self._on_fact)
 
     def figures(self) -> Sequence[Figure]:
         return [Gauge("list_fsm_active", "listings at work now", lambda: self._at_work)]
-
-    def _on_fact(self, _fact: Fact) -> None:
-        if self._view.ring != self._ring:
-            self._ring = self._view.ring
-            self._ring_changed_s = self._clock_s()
 
     async def keys(
         self, bucket: Bucket, quorum: ReadQuorum, conflicts: Conflicts, *, timeout_s: float
@@ -179,7 +169,6 @@ class Listing(Part):
             quorum=quorum,
             conflicts=conflicts,
             buckets_only=buckets_only,
-            asks_all=self._clock_s() - self._ring_changed_s < RING_YOUNG_S,
             deadline_s=self._clock_s() + timeout_s,
             replica_timeout_s=self._replica_timeout_s,
         )

@@ -8,8 +8,8 @@ of the preference list, which begins behind the keys that were merged.
     n1   a b c d|          merged: up to d; then n1 is asked to go on behind d
     n2   a b   d e f|      e and f of n2 wait for the next merge
 
-For an hour after the ring has changed, all reachable primaries scan a partition, and R of them have
-to reach its end: several may be new and still empty.
+While a partition moves, R of its old replicas and R of the new ones have to scan it, as for a read.
+If its replicas change during the scan, others go on behind the keys that were merged.
 """
 
 import asyncio
@@ -20,18 +20,15 @@ from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
+from dynamo.core.joint_quorum import share_of
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import CodecError, DeadlineExceeded, DynamoError, QuorumError, StorageError
-from dynamo.node.calls import Send
+from dynamo.node.calls import Send, is_passed
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages import KeysPage, ListKeys, Reply
 
 PAGE_KEYS: Final = 500
-
-RING_YOUNG_S: Final = 3600.0
-"""For how long after a change of the ring all primaries are scanned. To fill a new node takes
-minutes. If it takes longer than this, a listing may miss keys that two of three primaries lack."""
 
 
 class Merged(NamedTuple):
@@ -55,7 +52,6 @@ class Coverage:
         quorum: how many replicas scan a partition.
         conflicts: what counts as live.
         buckets_only: one live key of each bucket is enough.
-        asks_all: all reachable primaries scan, even if fewer suffice.
         deadline_s: by the loop's clock.
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: what nodes said whose disk failed.
@@ -68,7 +64,6 @@ class Coverage:
     quorum: ReadQuorum = field(kw_only=True)
     conflicts: Conflicts = field(kw_only=True)
     buckets_only: bool = field(kw_only=True)
-    asks_all: bool = field(default=False, kw_only=True)
     deadline_s: float = field(kw_only=True)
     replica_timeout_s: float = field(kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
@@ -82,10 +77,11 @@ class Coverage:
         self,
         partition: int,
         replica: ReplicaScan,
+        epoch: int,
         timeout_s: float,
         on_reply: Callable[[Reply | DynamoError], None],
     ) -> None:
-        """Ask a replica for its next page."""
+        """Ask a replica for its next page, if it knows no newer replicas than those of an epoch."""
         node, stands_in_for = replica.slot
         request = ListKeys(
             partition,
@@ -95,8 +91,14 @@ class Coverage:
             self.buckets_only,
             stands_in_for or "",
             self.conflicts,
+            epoch,
         )
         self.send(node, request, timeout_s, lambda _, reply: on_reply(reply))
+
+    @property
+    def placed(self) -> int:
+        """The number of replicas before a change that is under way; 0 if there is none."""
+        return self.view.ring.placed(self.prefix)
 
     @property
     def remaining_s(self) -> float:
@@ -111,7 +113,7 @@ class Coverage:
     def slots(self, partition: int) -> list[Slot]:
         """Who can be asked for a partition now: primaries before stand-ins, this node first."""
         view = self.view
-        slots = view.ring.slots(partition, self.quorum.n, view.reachable)
+        slots = view.ring.slots(partition, self.quorum.n, view.reachable, self.placed)
         return sorted(
             (slot for slot in slots if slot.stands_in_for is None or self.quorum.sloppy),
             key=lambda slot: (
@@ -153,6 +155,7 @@ class Scan:
         self.ended = False
         self._replicas: list[ReplicaScan] = []
         self._tried: set[NodeId] = set()
+        self._epoch = 0
         self._merged_until = b""
         self._woken = asyncio.Event()
 
@@ -172,7 +175,7 @@ class Scan:
             if not replica.has_page and not replica.is_asked:
                 replica.is_asked = True
                 on_reply = partial(self._on_reply, replica)
-                coverage.ask(self.partition, replica, timeout_s, on_reply)
+                coverage.ask(self.partition, replica, self._epoch, timeout_s, on_reply)
 
     @property
     def _is_ready(self) -> bool:
@@ -204,18 +207,30 @@ class Scan:
         """
         coverage = self.coverage
         self._replicas = [replica for replica in self._replicas if not replica.has_failed]
+        if not self._replicas:
+            self._epoch = coverage.view.ring.epoch
         slots = [slot for slot in coverage.slots(self.partition) if slot.node not in self._tried]
-        while len(self._replicas) < coverage.needed:
+        while missing := self._missing():
             if not slots:
-                raise self._unmet("R", coverage.needed, len(self._replicas))
+                raise self._unmet("R", *missing)
             self._add(slots.pop(0))
-        if coverage.asks_all:
-            for slot in slots:
-                if slot.stands_in_for is None and slot.node not in coverage.failed:
-                    self._add(slot)
         primaries = sum(replica.slot.stands_in_for is None for replica in self._replicas)
         if primaries < coverage.quorum.pr:
             raise self._unmet("PR", coverage.quorum.pr, primaries)
+
+    def _missing(self) -> tuple[int, int] | None:
+        """How many replicas are needed and scan, in a set where these are too few."""
+        coverage = self.coverage
+        ring, quorum = coverage.view.ring, coverage.quorum
+        places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
+        if len(places) < coverage.needed:
+            return coverage.needed, len(places)
+        for nodes in ring.preference_list(self.partition, quorum.n, coverage.placed).sets:
+            needed = share_of(coverage.needed, len(nodes), quorum.n)
+            got = sum(place in nodes for place in places)
+            if got < needed:
+                return needed, got
+        return None
 
     def _unmet(self, what: str, needed: int, got: int) -> QuorumError:
         error = QuorumError(what, needed=needed, got=got, definite=True)
@@ -228,11 +243,21 @@ class Scan:
 
     def _on_reply(self, replica: ReplicaScan, reply: Reply | DynamoError) -> None:
         coverage, node = self.coverage, replica.slot.node
+        if is_passed(reply):
+            self._begin_anew()
+            return
         if isinstance(reply, StorageError):
             coverage.reasons[node] = str(reply)
         replica.take(reply, coverage.is_valid)
         if replica.has_failed:
             coverage.failed.add(node)
+        self._woken.set()
+
+    def _begin_anew(self) -> None:
+        """The replicas have changed: ask the new ones for what was not merged yet."""
+        for replica in self._replicas:
+            replica.has_failed = True
+        self._tried.clear()
         self._woken.set()
 
     def _merge(self) -> Merged:

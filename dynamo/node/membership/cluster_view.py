@@ -1,8 +1,8 @@
 """The cluster as this node sees it: facts, members, ring, and the nodes that can be reached.
 
-Facts arrive by gossip and become the same on all nodes; the ring follows from them. Which nodes can
-be reached is this node's own judgement, updated by `heartbeats.py`. All parts of the node find the
-replicas of a key here.
+Facts arrive by gossip and become the same on all nodes; the ring follows from the placement among
+them, once that is on disk (`placement/epochs.py`). Which nodes can be reached is this node's own
+judgement, updated by `heartbeats.py`. All parts of the node find the replicas of a key here.
 """
 
 import hashlib
@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact, FactBook
+from dynamo.core.cluster.facts import MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact, FactBook
 from dynamo.core.cluster.membership import (
     MemberRecord,
     Membership,
@@ -19,7 +19,9 @@ from dynamo.core.cluster.membership import (
     decode_member,
     member_name,
 )
-from dynamo.core.cluster.ring import PreferenceList, Ring, RingMember, Slot
+from dynamo.core.cluster.placement import Placement, decode_placement
+from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
+from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.errors import CodecError, Overloaded
 
@@ -48,10 +50,11 @@ class ClusterView:
         facts: all facts, from gossip and from this node.
         membership: the member records among them.
         properties: the bucket types and bucket properties among them.
-        ring: the placement of partitions that follows from the members.
+        ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
         on_change: called after a new fact was learnt, with the merged fact.
         on_return: called after a node became reachable.
+        on_placement: called after the ring has changed.
     """
 
     def __init__(self, me: NodeId, partitions: int, properties: PropertyBook) -> None:
@@ -59,11 +62,13 @@ class ClusterView:
         self.facts = FactBook(joins={PROPERTIES: join_changes})
         self.membership = Membership()
         self.properties = properties
-        self.ring = Ring((), partitions)
+        self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
         self.on_change: list[Callable[[Fact], None]] = []
         self.on_return: list[Callable[[], None]] = []
+        self.on_placement: list[Callable[[], None]] = []
         self._members_hash = b""
+        self._peers: frozenset[NodeId] | None = None
 
     def learn(self, fact: Fact) -> bool:
         """Merge a fact into the known ones. Returns whether it was new.
@@ -83,6 +88,10 @@ class ClusterView:
                 raise CodecError(f"{record.node_id} claims a partition that does not exist")
             self.facts.replace(fact)
             self._apply_member(record)
+        elif kind == PLACEMENT:
+            if len(decode_placement(fact).replicas) != self.ring.partitions:
+                raise CodecError("a placement is of another number of partitions")
+            self.facts.replace(fact)
         elif kind in (PROPERTIES, TYPE):
             news = self.properties.decode(fact)
             self.facts.replace(fact)
@@ -112,30 +121,39 @@ class ClusterView:
     def _apply_member(self, record: MemberRecord) -> None:
         self.membership.apply(record)
         self._members_hash = b""
+        self._peers = None
         if record.state is MemberState.REMOVED:
             self.reachable.discard(record.node_id)
-        self.ring = Ring(self.ring_members(), self.ring.partitions)
+        if self.ring.epoch <= 1 and record.tokens:
+            self._follow_tokens()
         log.info(
             "a member record changed",
             extra={
                 "member": record.node_id,
                 "state": record.state.name.lower(),
                 "incarnation": record.incarnation,
-                "tokens": len(record.tokens),
             },
         )
 
-    def ring_members(self) -> list[RingMember]:
-        """All nodes that have tokens."""
-        return [
-            RingMember(
-                node_id=holder.node_id,
-                tokens=holder.tokens,
-                weight=holder.weight,
-                zone=holder.zone,
+    def _follow_tokens(self) -> None:
+        """Use the placement of old member records, as long as no other was decided."""
+        old = placement_of_tokens(self.membership.present(), self.ring.partitions)
+        if old is not None:
+            self._apply(old)
+
+    def placement_is_stored(self, placement: Placement) -> None:
+        """Use a placement that is on disk now, if it is newer than the one in use."""
+        if placement.epoch > self.ring.epoch:
+            self._apply(placement)
+            log.info(
+                "the placement changed",
+                extra={"epoch": placement.epoch, "moving": len(placement.targets)},
             )
-            for holder in self.membership.holders()
-        ]
+
+    def _apply(self, placement: Placement) -> None:
+        self.ring = ring_of(placement)
+        for changed in self.on_placement:
+            changed()
 
     def reached(self, node: NodeId) -> None:
         """A member can be reached; call `on_return` if it could not be before."""
@@ -169,14 +187,22 @@ class ClusterView:
         record = self.membership.get(node)
         return record is not None and record.state is MemberState.REMOVED
 
-    def peers(self) -> set[NodeId]:
+    def peers(self) -> frozenset[NodeId]:
         """All other nodes that are not removed."""
-        return {record.node_id for record in self.membership.present() if record.node_id != self.me}
+        if self._peers is None:
+            present = {record.node_id for record in self.membership.present()}
+            self._peers = frozenset(present - {self.me})
+        return self._peers
+
+    def partners(self) -> set[NodeId]:
+        """The nodes that may hold keys in common with this one."""
+        ring = self.ring
+        return {node for n in self.properties.ns() for node in ring.shared(self.me, n)}
 
     def preference_list(self, key: bytes, n: int) -> PreferenceList:
         """The preference list of an encoded key, regardless of which nodes can be reached."""
         ring = self.ring
-        return ring.preference_list(ring.partition_of(key), n)
+        return ring.preference_list(ring.partition_of(key), n, ring.placed(key))
 
     def primaries(self, key: bytes) -> tuple[NodeId, ...]:
         """The primaries of an encoded key; none while its bucket type is unknown here."""
@@ -186,13 +212,15 @@ class ClusterView:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
-    def slots(self, key: bytes, n: int, *, sloppy: bool) -> tuple[Slot, ...]:
+    def route(self, key: bytes, n: int, *, sloppy: bool) -> Route:
         """The nodes to ask for an encoded key now, in order of preference.
 
         Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
         """
         ring = self.ring
-        slots = ring.slots(ring.partition_of(key), n, self.reachable)
-        if sloppy:
-            return slots
-        return tuple(slot for slot in slots if slot.stands_in_for is None)
+        partition = ring.partition_of(key)
+        placed = ring.placed(key)
+        slots = ring.slots(partition, n, self.reachable, placed)
+        if not sloppy:
+            slots = tuple(slot for slot in slots if slot.stands_in_for is None)
+        return Route(slots, ring.preference_list(partition, n, placed), ring.epoch)

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fact, encode_fact
 from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
@@ -20,7 +20,11 @@ assert len(_PREFIX) + NAME_BYTES_MAX <= KEY_BYTES_MAX, "a fact name does not fit
 
 
 class FactMemory(Part):
-    """Stores the newest version of each fact."""
+    """Stores the newest version of each fact.
+
+    Attributes:
+        on_stored: called with each fact when it is on disk.
+    """
 
     def __init__(self, engine: Engine, book: FactBook) -> None:
         self._engine = engine
@@ -28,6 +32,7 @@ class FactMemory(Part):
         # Facts that could not be stored. Gossip does not bring them again. A dict keeps the order.
         self._unsaved: dict[bytes, None] = {}
         self._failed = asyncio.Event()
+        self.on_stored: list[Callable[[Fact], None]] = []
 
     def jobs(self) -> Mapping[str, Job]:
         return {"facts on disk": self.step}
@@ -97,4 +102,10 @@ class FactMemory(Part):
         return fact
 
     def _commit(self, fact: Fact, on_commit: OnCommit) -> None:
-        self._engine.commit([Put(Table.META, _PREFIX + fact.name, encode_fact(fact))], on_commit)
+        def ended(error: StorageError | None) -> None:
+            if error is None:
+                for stored in self.on_stored:
+                    stored(fact)
+            on_commit(error)
+
+        self._engine.commit([Put(Table.META, _PREFIX + fact.name, encode_fact(fact))], ended)

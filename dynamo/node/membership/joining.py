@@ -1,23 +1,21 @@
 """How a node joins its cluster, and remains the same member after a restart (Dynamo 4.8).
 
 A node that has its member record on disk publishes it again with a higher incarnation. A new node
-asks its seeds, announces that it is joining, and waits for its turn. Joiners choose their tokens
-one after the other, in the order of their ids, and each sees the choices of those before it. So
-nodes that start together share the load as evenly as nodes that joined one by one. The wait is
-limited, so that a dead joiner does not block the others. If two nodes still choose the same token,
-it belongs to the lower id, and the other node chooses again.
+asks its seeds, and announces that it is joining. It serves as soon as it knows the cluster, as a
+coordinator for keys that others hold. The others then let partitions move to it
+(`placement/steering.py`).
 
 A node serves only after another node has told it all its facts, if any can be reached. With some of
 the facts missing it would use wrong bucket properties. It keeps asking as long as any node answers.
 
-While no node has tokens, only the seed with the lowest id may choose some. So only one node can
+While there is no placement, only the seed with the lowest id may make one. So only one node can
 found a cluster, even if the network is split at that moment. All others wait for it.
 """
 
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Set
+from collections.abc import Awaitable, Callable, Set
 
 from dynamo.core.cluster.membership import MemberState, member_name
 from dynamo.core.ids import NodeId
@@ -32,8 +30,11 @@ log = logging.getLogger(__name__)
 FOUNDER_WAIT_S = 3.0
 """How long the founder waits for the other seeds."""
 
-TURN_WAIT_S = 2.0
-"""How long a joiner waits for each joiner before it that makes no progress."""
+QUIET_S = 0.25
+"""The founder takes in all nodes that are there once no other came for this long."""
+
+CONTACT_S = 2.0
+"""How long a node waits for others that do not answer, before it serves."""
 
 CHECK_S = 0.05
 
@@ -57,39 +58,52 @@ class Joining:
         clock_s: Callable[[], float],
         *,
         seeds: frozenset[NodeId],
+        found: Callable[[], Awaitable[None]],
     ) -> None:
+        """Ask no node yet. `found` makes the first placement of a cluster."""
         self._view = view
         self._own = own
         self._gossip = gossip
         self._peers = peers
         self._clock_s = clock_s
         self._seeds = seeds
+        self._found = found
         self._exchange_error = ""
 
     async def join(self) -> None:
-        """Wait until this node and those that join with it have their tokens.
+        """Wait until this node knows the cluster, and the cluster knows it.
 
         Raises:
             StartupError: the others refuse this node's settings, version, name or data.
         """
-        started_s = self._clock_s()
         is_new = self._own.now.state is MemberState.JOINING
-        while self._own.now.state is MemberState.JOINING:
-            if self._may_choose(started_s):
-                self._own.choose_tokens()
-                break
-            await self._ask_seeds()
-            self._check_accepted()
-            await self._pause()
+        if self._view.ring.placement is None:
+            await self._until_founded()
         await self._push_own_record()
         if is_new:
             await self._exchange_again()
-        await self._wait_for_other_joiners()
         await self._contact_all()
         while self._peers.name_taken():
             await self._pause()
         self._check_accepted()
         self._own.has_joined = True
+
+    async def _until_founded(self) -> None:
+        """Wait until there is a placement, or make it."""
+        started_s = quiet_since_s = self._clock_s()
+        known: Set[NodeId] = frozenset()
+        while self._view.ring.placement is None:
+            await self._ask_seeds()
+            self._check_accepted()
+            there = self._view.peers()
+            if there != known:
+                known, quiet_since_s = there, self._clock_s()
+            if self._may_found(self._clock_s() - started_s):
+                is_complete = known == self._seeds - {self._view.me} <= self._peers.connected
+                if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
+                    await self._found()
+                    return
+            await self._pause()
 
     def _check_accepted(self) -> None:
         """Stop if all nodes that answer refuse this one: it would be a cluster of its own.
@@ -115,27 +129,18 @@ class Joining:
         if self._own.displaced:
             raise StartupError(self._own.displaced)
 
-    def _may_choose(self, started_s: float) -> bool:
-        if self._peers.name_taken():
+    def _may_found(self, waited_s: float) -> bool:
+        """Whether this node may make the first placement now."""
+        if self._peers.name_taken() or self._view.membership.holders():
             return False
-        waited_s = self._clock_s() - started_s
-        others = self._seeds - {self._view.me}
-        if not self._view.membership.holders():
-            if self._view.me != min(self._seeds, default=self._view.me):
-                return False
-            # Seeds that are still starting should be known first. And a seed that is connected but
-            # did not exchange facts may be in a cluster that this node has forgotten.
-            unheard = others - self._gossip.heard
-            return not unheard or (
-                waited_s >= FOUNDER_WAIT_S and unheard.isdisjoint(self._peers.connected)
-            )
-        return self._has_heard() and self._is_my_turn(waited_s)
-
-    def _is_my_turn(self, waited_s: float) -> bool:
-        joining = [record.node_id for record in self._view.membership.joining()]
-        earlier = [node for node in joining if node < self._view.me]
-        awaited = [node for node in earlier if node in self._peers.connected]
-        return not awaited or waited_s >= TURN_WAIT_S * (1 + len(earlier))
+        if self._view.me != min(self._seeds, default=self._view.me):
+            return False
+        # Seeds that are still starting should be known first. And a seed that is connected but did
+        # not exchange facts may be in a cluster that this node has forgotten.
+        unheard = self._seeds - {self._view.me} - self._gossip.heard
+        return not unheard or (
+            waited_s >= FOUNDER_WAIT_S and unheard.isdisjoint(self._peers.connected)
+        )
 
     async def _ask_seeds(self) -> None:
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
@@ -145,12 +150,12 @@ class Joining:
             await self._ask_one_of(self._informed_peers())
 
     def _has_heard(self) -> bool:
-        """Whether a node told all its facts: one with tokens, if any such node is connected."""
+        """Whether a node told all its facts: a member, if any is connected."""
         heard, holders = self._gossip.heard, self._other_holders()
         return bool(heard & holders) or (bool(heard) and holders.isdisjoint(self._peers.connected))
 
-    def _informed_peers(self) -> set[NodeId]:
-        """The connected peers to ask: those with tokens if any, as joiners may know little."""
+    def _informed_peers(self) -> Set[NodeId]:
+        """The connected peers to ask: members if any, as joiners may know little."""
         there = self._view.peers() & self._peers.connected
         return there & self._other_holders() or there
 
@@ -201,14 +206,6 @@ class Joining:
             no_peer_s = 0.0 if connected else no_peer_s + CHECK_S
             await self._pause()
 
-    async def _wait_for_other_joiners(self) -> None:
-        """Wait until nodes that join at the same time have their tokens, before any serves."""
-        for _ in range(round(TURN_WAIT_S / CHECK_S)):
-            joining = {record.node_id for record in self._view.membership.joining()}
-            if not joining & set(self._peers.connected):
-                return
-            await self._pause()
-
     async def _contact_all(self) -> None:
         """Dial all other nodes once, and exchange facts with one that answers.
 
@@ -222,7 +219,7 @@ class Joining:
     async def _dial_all(self) -> bool:
         """Dial all others and exchange facts with one. Returns whether any node was connected."""
         met = False
-        for _ in range(round(TURN_WAIT_S / CHECK_S)):
+        for _ in range(round(CONTACT_S / CHECK_S)):
             peers = self._view.peers()
             connected = peers & self._peers.connected
             met = met or bool(connected)

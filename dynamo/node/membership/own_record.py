@@ -20,7 +20,6 @@ from pathlib import Path
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
-from dynamo.core.cluster.tokens import Joiner, choose_tokens
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -45,7 +44,7 @@ class OwnRecord(Part):
     """The member record of this node.
 
     Attributes:
-        has_joined: this node has its tokens and serves.
+        has_joined: this node serves.
         removed: an operator removed this node from the cluster; it must not serve.
         displaced: the reason why this process must stop: another one has its name, or its data is a
             copy. "" if it may continue.
@@ -130,17 +129,10 @@ class OwnRecord(Part):
             )
         self._publish(known or self._new_record())
 
-    def choose_tokens(self) -> None:
-        """Choose tokens that balance the load of all nodes, and publish them."""
-        members = self._view.ring_members()
-        others = [member for member in members if member.node_id != self._view.me]
-        me = Joiner(node_id=self._view.me, weight=self._weight, zone=self._zone)
-        tokens = choose_tokens(others, [me], self._view.ring.partitions)[self._view.me]
-        self._publish(replace(self.now, state=MemberState.MEMBER, tokens=tokens))
-
     def check(self) -> None:
         """Check the published record and the refusals of other nodes; to be called often."""
         self._correct()
+        self._follow_placement()
         now_s = self._clock_s()
         if outdated := self._peers.outdated():
             if self.has_joined and self._peers.connected:
@@ -160,6 +152,31 @@ class OwnRecord(Part):
             self._log_refusals(message, refusals, now_s)
             return
         self.displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
+
+    def _follow_placement(self) -> None:
+        """Publish whether this node is a member, as the placement has it."""
+        placement = self._view.ring.placement
+        seat = None if placement is None else placement.members.get(self._view.me)
+        if seat is None or self.removed:
+            return
+        state = MemberState.LEAVING if seat.leaves else MemberState.MEMBER
+        if self.now.state not in (state, MemberState.REMOVED):
+            self._publish(replace(self.now, state=state))
+
+    @property
+    def is_dismissed(self) -> bool:
+        """Whether this node was a member, and the placement does not list it any more."""
+        placement = self._view.ring.placement
+        return (
+            placement is not None
+            and self._view.me not in placement.members
+            and self.now.state in (MemberState.MEMBER, MemberState.LEAVING)
+        )
+
+    def last(self) -> MemberRecord:
+        """The last record of this node, with which it leaves."""
+        self._published = self.now.removed()
+        return self._published
 
     def _log_refusals(
         self, message: str, refused_by: dict[NodeId, HandshakeRefused], now_s: float
@@ -201,16 +218,12 @@ class OwnRecord(Part):
         self._view.say(self._published)
 
     def _on_change(self, fact: Fact) -> None:
-        """Correct other records of this node, and choose new tokens if another node has them."""
-        if self._published is None or self.removed:
+        """Correct other records of this node."""
+        if self._published is None or self.removed or self.now == self._published:
             return
-        if self.now != self._published:
-            if fact.name == member_name(self._view.me) and self.now.state is MemberState.MEMBER:
-                self._refill.disk_was_lost()
-            self._correct()
-        elif self.now.state is MemberState.MEMBER and self._view.ring.lost_tokens(self._view.me):
-            log.warning("another node holds the same tokens; choosing others")
-            self.choose_tokens()
+        if fact.name == member_name(self._view.me) and self.now.state is MemberState.MEMBER:
+            self._refill.disk_was_lost()
+        self._correct()
 
     def _correct(self) -> None:
         """Publish the own record again if the cluster has another, unless it was just done."""

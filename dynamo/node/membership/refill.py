@@ -5,14 +5,14 @@ asks it and a third node could miss the write, although R + W > N. So its answer
 anti-entropy has compared it with every node that it may share keys with, and has copied what was
 missing. The nodes left to compare are kept on disk, because a restart does not bring data back.
 
-A node notices the loss when gossip brings a newer record of itself than its disk has.
+A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
+placement says that it held something with another disk.
 """
 
 import contextlib
 import logging
 from typing import Final
 
-from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.errors import Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -52,10 +52,9 @@ class Refill:
     @property
     def is_over(self) -> bool:
         """Whether this node has all its data."""
-        mine = self._view.my_record
         if not self._has_anti_entropy:
             return True
-        return not self._uncompared and mine is not None and mine.state is not MemberState.JOINING
+        return not self._uncompared and self._view.ring.placement is not None
 
     @property
     def nodes_left(self) -> int:
@@ -73,7 +72,7 @@ class Refill:
             self._save()
 
     def joined(self) -> None:
-        """This node has joined, so it knows the nodes that have tokens.
+        """This node has joined, so it knows the nodes that hold partitions.
 
         Raises:
             Overloaded: too many writes wait for the disk.
@@ -83,7 +82,7 @@ class Refill:
             self._list_others()
             self._save()
 
-    def compared(self, node: NodeId) -> None:
+    def compared(self, node: NodeId, _epoch: int) -> None:
         """All keys shared with a node were compared, and missing data was copied."""
         if node not in self._uncompared:
             return
@@ -110,8 +109,7 @@ class Refill:
         return not self._uncompared.isdisjoint(primaries)
 
     def _list_others(self) -> None:
-        holders = {str(record.node_id) for record in self._view.membership.holders()}
-        self._uncompared = holders - {self._view.me}
+        self._uncompared = {*map(str, self._view.partners())}
         log.warning(
             "the disk was lost: the answers of this node do not count for reads until it was"
             " compared with the others",

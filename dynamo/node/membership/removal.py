@@ -1,9 +1,10 @@
 """Removes a node from the cluster permanently, on an operator's command (Dynamo 4.8.1).
 
-A node that is only down remains a member. The tokens of a removed node go to the others, which copy
-the data from the remaining replicas and receive the hints for the removed node. It never returns:
-the data on its disk may have been deleted and forgotten since. So its name stays removed, and its
-requests are refused. To serve again, a machine needs a new name and an empty directory.
+A node that is only down remains a member. The partitions of a removed node move to the others
+(`placement/steering.py`), which copy them from the remaining replicas and receive the hints for the
+removed node. It never returns: the data on its disk may have been deleted and forgotten since. So
+its name stays removed, and its requests and votes are refused. To serve again, a machine needs a
+new name and an empty directory.
 """
 
 import logging
@@ -44,7 +45,8 @@ class Removal:
             return
         if node == view.me:
             raise BadRequest(f"{node} cannot remove itself: ask another node")
-        if [holder.node_id for holder in view.membership.holders()] == [node]:
+        others = {other for other in view.ring.nodes if not view.is_removed(other)} - {node}
+        if not others:
             raise BadRequest(f"{node} is the last node that holds a part of the ring")
         if node in view.reachable and not even_if_up:
             raise BadRequest(f"{node} is up: stop it first, or what only it holds is lost")

@@ -16,7 +16,14 @@ from dynamo.errors import BadRequest, NotReady, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import ListTreeKeys, ReadTrees, Reply, TreeDigests, TreeKeys
+from dynamo.rpc.messages import (
+    ANY_EPOCH,
+    ListTreeKeys,
+    ReadTrees,
+    Reply,
+    TreeDigests,
+    TreeKeys,
+)
 from dynamo.storage.tree_index import Entry
 from dynamo.storage.trees import Trees
 
@@ -97,12 +104,7 @@ class TreeAnswers(Part):
 
     def shared_with(self, peer: NodeId, n: int) -> list[int]:
         """The partitions of which this node and a peer are primaries, in order."""
-        ring, both = self._view.ring, {self._view.me, peer}
-        return [
-            partition
-            for partition in range(ring.partitions)
-            if both.issubset(ring.preference_list(partition, n).primaries)
-        ]
+        return [*self._view.ring.shared(self._view.me, n).get(peer, ())]
 
     def _is_comparable(self, partition: int, n: int) -> bool:
         primaries = self._view.ring.preference_list(partition, n).primaries
@@ -198,6 +200,7 @@ class Comparison:
         place: Callable[[bytes], bytes],
         turn: int,
         admit: Callable[[int], Awaitable[None]],
+        epoch: int = ANY_EPOCH,
     ) -> None:
         """Ask no side yet.
 
@@ -211,6 +214,7 @@ class Comparison:
             turn: any number. It decides which differences come first, and which are omitted if
                 there are very many.
             admit: waited for before messages, with their cost in keys.
+            epoch: of the placement that both sides have to know.
         """
         self.partitions = list(partitions)
         self.is_whole = True
@@ -221,6 +225,7 @@ class Comparison:
         self._place = place
         self._turn = turn
         self._admit = admit
+        self._epoch = epoch
 
     async def differences(self) -> AsyncGenerator[list[Difference], None]:
         """The keys that differ, in pages. Keys that are being written may be among them.
@@ -281,7 +286,7 @@ class Comparison:
         await self._admit(1 + len(nodes) // 64)
         answers = []
         for ask in self._sides:
-            request = ReadTrees(self._n, self._bits, list(nodes))
+            request = ReadTrees(self._n, self._bits, list(nodes), self._epoch)
             answers.append(checked_digests(await ask(request), request))
         return answers
 
@@ -290,7 +295,7 @@ class Comparison:
         after = b""
         while True:
             await self._admit(1)
-            request = ListTreeKeys(self._n, self._bits, nodes, after, KEYS_PAGE_MAX)
+            request = ListTreeKeys(self._n, self._bits, nodes, after, KEYS_PAGE_MAX, self._epoch)
             pages = [_checked(await ask(request)) for ask in self._sides]
             lasts = [(self._place(page.last), page.last) for page in pages if page.last]
             # The pages of both sides are complete up to this place.

@@ -34,8 +34,8 @@ class ClientWrite(NamedTuple):
     return_state: bool = False
     trace: Trace | None = None
 
-    def message(self) -> ForwardPut:
-        """The message that forwards the write."""
+    def message(self, epoch: int) -> ForwardPut:
+        """The message that forwards the write; `epoch` is that of the sender's placement."""
         quorum = self.quorum
         numbers = (quorum.n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms, quorum.sloppy)
         return ForwardPut(
@@ -46,6 +46,7 @@ class ClientWrite(NamedTuple):
             self.conflicts,
             self.return_state,
             self.trace is not None,
+            epoch,
         )
 
 

@@ -9,7 +9,7 @@ primary can be reached, the node that received the write coordinates it under a 
 import asyncio
 from collections.abc import Callable
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
     clock_of,
     encode_siblings,
@@ -17,7 +17,8 @@ from dynamo.core.codec import (
 )
 from dynamo.core.conflicts import is_live
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, Verdict, WriteQuorum, WriteTally
+from dynamo.core.joint_quorum import write_tally
+from dynamo.core.quorum import Conflicts, ReadQuorum, Verdict, WriteQuorum
 from dynamo.core.receipts import encode_receipt
 from dynamo.core.siblings import Context, Heads, Siblings
 from dynamo.core.values import Value
@@ -25,11 +26,13 @@ from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
     DynamoError,
+    PlacementPassed,
     StorageError,
 )
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
+from dynamo.node.placement.epochs import Epochs
 from dynamo.node.requests.client_write import ClientWrite, received
 from dynamo.node.requests.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.reads import Read, ReadReport
@@ -40,7 +43,6 @@ from dynamo.node.requests.whole_contexts import WholeContexts
 from dynamo.node.requests.writes import Write, too_few_nodes
 from dynamo.node.stats import Distribution, Stats
 from dynamo.rpc.messages import ForwardPut, PutDone
-from dynamo.rpc.peers import Peers
 
 
 class Coordinator:
@@ -52,7 +54,7 @@ class Coordinator:
         versions: VersionGenerator,
         replica: Replica,
         contexts: WholeContexts,
-        peers: Peers,
+        epochs: Epochs,
         send: Send,
         stats: Stats,
         pacer: Pacer,
@@ -68,8 +70,9 @@ class Coordinator:
         self._view = view
         self._versions = versions
         self._forwarding = Forwarding(
-            view.me, peers, self._read_back, stats.counters, clock_s, stopwatch_s
+            view.me, epochs, self._read_back, stats.counters, clock_s, stopwatch_s
         )
+        self._epochs = epochs
         self._replica = replica
         self._contexts = contexts
         self._send = send
@@ -114,39 +117,73 @@ class Coordinator:
         counters.node_gets += 1
         self._stats.gets.add()
         self._stats.gets_at_work += 1
-        notes = None if trace is None else trace.begin_read(self._view.me)
+        until_s = self._clock_s() + timeout_s
         try:
-            read = Read(
-                encoded,
-                self._view.slots(encoded, quorum.n, sloppy=quorum.sloppy),
-                quorum,
-                me=self._view.me,
-                send=self._send,
-                replica_timeout_s=self._replica_timeout_s,
-                repair_until_s=self._repair_until_s(),
-                counters=counters,
-                notes=notes,
-            )
-            deadline = asyncio.get_running_loop().call_later(timeout_s, read.expire)
-            try:
-                read.start()
-                state = await read.done
-                self._stats.answered(state)
-                if report is not None:
-                    read.fill(report)
-                if notes is not None:
-                    if read.met:
-                        notes.met()
-                    notes.of_version(clock_of(encode_siblings(state)))
-                return state
-            finally:
-                deadline.cancel()
+            while True:
+                route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
+                try:
+                    state = await self._read(encoded, route, quorum, until_s, trace, report)
+                except PlacementPassed:
+                    await self._after(route, until_s, definite=True)
+                else:
+                    self._stats.answered(state)
+                    return state
         except DynamoError:
             counters.reads_unmet += 1
             raise
         finally:
             self._stats.gets_at_work -= 1
             self._record_latency(self._stats.get_latency, began_s)
+
+    async def _read(
+        self,
+        key: bytes,
+        route: Route,
+        quorum: ReadQuorum,
+        until_s: float,
+        trace: Trace | None,
+        report: ReadReport | None,
+    ) -> Siblings:
+        """Make a read with one placement.
+
+        Raises:
+            PlacementPassed: that has changed; the read has to be made anew.
+            DynamoError: as for `get`.
+        """
+        notes = None if trace is None else trace.begin_read(self._view.me)
+        read = Read(
+            key,
+            route,
+            quorum,
+            me=self._view.me,
+            send=self._send,
+            replica_timeout_s=self._replica_timeout_s,
+            repair_until_s=self._repair_until_s(),
+            counters=self._stats.counters,
+            notes=notes,
+        )
+        deadline = asyncio.get_running_loop().call_at(until_s, read.expire)
+        try:
+            read.start()
+            state = await read.done
+        finally:
+            deadline.cancel()
+        if report is not None:
+            read.fill(report)
+        if notes is not None:
+            if read.met:
+                notes.met()
+            notes.of_version(clock_of(encode_siblings(state)))
+        return state
+
+    async def _after(self, route: Route, until_s: float, *, definite: bool) -> None:
+        """Wait for the placement after that of a route.
+
+        Raises:
+            DeadlineExceeded: it does not come in time.
+        """
+        if not await self._epochs.after(route.epoch, until_s):
+            raise DeadlineExceeded(definite=definite)
 
     def _repair_until_s(self) -> float | None:
         return self._clock_s() + self._stragglers_s_max if self._read_repair else None
@@ -258,12 +295,12 @@ class Coordinator:
         Raises:
             QuorumError: too few nodes can be reached; definite.
         """
-        slots = self._view.slots(encode_key(key), quorum.n, sloppy=quorum.sloppy)
-        if any(stands_in_for is None for _, stands_in_for in slots) and not self._is_primary(slots):
+        route = self._view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
+        if _coordinators(route) and not route.is_coordinator(self._view.me):
             return
-        tally = WriteTally(quorum)
-        for _, stands_in_for in slots:
-            tally.asked(primary=stands_in_for is None)
+        tally = write_tally(quorum, route.preference.sets)
+        for node, stands_in_for in route.slots:
+            tally.asked(primary=stands_in_for is None, place=stands_in_for or node)
         if tally.verdict is Verdict.LOST:
             self._stats.counters.writes_unmet += 1
             if trace is not None:
@@ -280,7 +317,7 @@ class Coordinator:
         trace = Trace(self._stopwatch_s) if request.trace else None
         put = received(request, deadline_s, trace)
         try:
-            done = await self._coordinate(put, self._slots(put))
+            done = await self._coordinate(put, self._route_of(put))
         except DynamoError as error:
             if trace is not None:
                 await self._wait_for_receipt(trace, deadline_s)
@@ -302,22 +339,24 @@ class Coordinator:
         now_s = self._clock_s()
         await trace.whole(now_s + max(deadline_s - now_s, 0.0) / 2)
 
-    def _slots(self, put: ClientWrite) -> tuple[Slot, ...]:
-        return self._view.slots(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
+    def _route_of(self, put: ClientWrite) -> Route:
+        return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
 
     async def _route(self, put: ClientWrite) -> Written:
         """Coordinate here if this node is a primary, otherwise at a primary that accepts."""
-        slots = self._slots(put)
-        if not self._is_primary(slots):
-            primaries = [node for node, stands_in_for in slots if not stands_in_for]
-            done = await self._forwarding.to_one_of(primaries, put)
+        route = self._route_of(put)
+        while not route.is_coordinator(self._view.me):
+            try:
+                done = await self._forwarding.to_one_of(_coordinators(route), put, route.epoch)
+            except PlacementPassed:  # nothing was stored
+                await self._after(route, put.deadline_s, definite=True)
+                route = self._route_of(put)
+                continue
             if done is not None:
                 return done
-            slots = self._slots(put)  # other nodes may be reachable now
-        return await self._coordinate(put, slots)
-
-    def _is_primary(self, slots: tuple[Slot, ...]) -> bool:
-        return Slot(self._view.me, None) in slots
+            route = self._route_of(put)  # other nodes may be reachable now
+            break
+        return await self._coordinate(put, route)
 
     async def _read_back(self, put: ClientWrite) -> Siblings:
         """Read the key from so many replicas that at least one of them has the write."""
@@ -325,57 +364,82 @@ class Coordinator:
         read = ReadQuorum(n=n, r=n - put.quorum.needed + 1, sloppy=put.quorum.sloppy)
         return await self.get(decode_key(put.key), read, timeout_s=put.deadline_s - self._clock_s())
 
-    async def _coordinate(self, put: ClientWrite, slots: tuple[Slot, ...]) -> Written:
+    async def _coordinate(self, put: ClientWrite, route: Route) -> Written:
         if isinstance(put.context, Heads):
-            put = await self._with_whole_context(put, put.context, slots)
-            slots = self._slots(put)  # other nodes may be reachable now
+            put = await self._with_whole_context(put, put.context, route)
+            route = self._route_of(put)  # other nodes may be reachable now
         if self._clock_s() >= put.deadline_s:
             raise DeadlineExceeded(definite=True)  # nothing was sent
-        key = put.key
-        notes = None if put.trace is None else put.trace.begin_write(self._view.me)
-        write = Write(
-            key,
-            slots,
-            put.quorum,
-            me=self._view.me,
-            send=self._send,
-            primaries=lambda: self._view.preference_list(key, put.quorum.n).primaries,
-            stand_ins=lambda: self._stand_ins(key, put.quorum),
-            check_room=self._replica.check_room,
-            replica_timeout_s=self._replica_timeout_s,
-            replaces_until_s=self._clock_s() + self._stragglers_s_max,
-            counters=self._stats.counters,
-            notes=notes,
-        )
-        me = self._view.me
+        me, key = self._view.me, put.key
+        began_s = self._clock_s()
+        write = self._write(put, route, began_s)
 
         def stored(error: StorageError | None) -> None:
-            write.on_reply(me, self._replica.outcome(error))
+            first.on_reply(me, self._replica.outcome(error))
 
-        state = self._versions.from_own_copy(put, stored) if self._is_primary(slots) else None
+        first = write
+        state = self._versions.from_own_copy(put, stored) if route.is_coordinator(me) else None
         if state is not None:
             write.start(state, stored_by=me)
         else:
             state = self._versions.detached(put, write.check)
             write.start(state, stored_by=None)
-        deadline = asyncio.get_running_loop().call_at(put.deadline_s, write.expire)
         try:
-            await write.done
+            while not await self._is_met(write, put.deadline_s):
+                # The replicas have changed. The new ones get the same state, with the same dot.
+                await self._after(route, put.deadline_s, definite=False)
+                route = self._route_of(put)
+                write = self._write(put, route, began_s)
+                write.start(state, stored_by=None)
         except DynamoError as error:
-            error.definite = error.definite and self._versions.take_back(key, state)
+            is_first = write is first and error.definite
+            error.definite = is_first and self._versions.take_back(key, state)
             raise
-        finally:
-            deadline.cancel()
-        if notes is not None:
-            notes.met()
+        if put.trace is not None:
+            put.trace.write_is_met()
         left = readable(state, me, write.acks) if put.return_state else None
         return Written(write.acks, left)
 
+    def _write(self, put: ClientWrite, route: Route, began_s: float) -> Write:
+        """A write with one placement, of a request that began at `began_s`.
+
+        Raises:
+            QuorumError: too few nodes can be asked; definite.
+        """
+        return Write(
+            put.key,
+            route,
+            put.quorum,
+            me=self._view.me,
+            send=self._send,
+            stand_ins=lambda: self._stand_ins(put.key, put.quorum),
+            check_room=self._replica.check_room,
+            replica_timeout_s=self._replica_timeout_s,
+            replaces_until_s=began_s + self._stragglers_s_max,
+            counters=self._stats.counters,
+            notes=None if put.trace is None else put.trace.begin_write(self._view.me),
+        )
+
+    async def _is_met(self, write: Write, until_s: float) -> bool:
+        """Wait for the quorum of a write. Returns False if it has to be made anew.
+
+        Raises:
+            DynamoError: it cannot be met.
+        """
+        deadline = asyncio.get_running_loop().call_at(until_s, write.expire)
+        try:
+            await write.done
+        except PlacementPassed:
+            return False
+        finally:
+            deadline.cancel()
+        return True
+
     async def _with_whole_context(
-        self, put: ClientWrite, heads: Heads, slots: tuple[Slot, ...]
+        self, put: ClientWrite, heads: Heads, route: Route
     ) -> ClientWrite:
         timeout_s = min(self._replica_timeout_s, max(put.deadline_s - self._clock_s(), 0.0))
-        context = await self._contexts.whole(put.key, heads, slots, timeout_s)
+        context = await self._contexts.whole(put.key, heads, route.slots, timeout_s)
         return put._replace(context=context)
 
     def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
@@ -384,3 +448,8 @@ class Coordinator:
         reachable = self._view.reachable
         stand_ins = self._view.preference_list(key, quorum.n).stand_ins
         return [node for node in stand_ins if node in reachable]
+
+
+def _coordinators(route: Route) -> list[NodeId]:
+    """The nodes that can coordinate a write from their own copies."""
+    return [node for node, _ in route.slots if route.is_coordinator(node)]

@@ -19,13 +19,14 @@ from dynamo.errors import (
     OutcomeUnknown,
     Overloaded,
     PeerError,
+    PlacementAhead,
     QuorumError,
 )
+from dynamo.node.placement.epochs import Epochs
 from dynamo.node.requests.client_write import ClientWrite
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.messages import Failed, PutDone
-from dynamo.rpc.peers import Peers
 
 
 class Written(NamedTuple):
@@ -46,7 +47,7 @@ class Forwarding:
     def __init__(
         self,
         me: NodeId,
-        peers: Peers,
+        epochs: Epochs,
         read_back: Callable[[ClientWrite], Awaitable[Siblings]],
         counters: Counters,
         clock_s: Callable[[], float],
@@ -56,26 +57,30 @@ class Forwarding:
 
         Args:
             me: this node.
-            peers: the other nodes.
+            epochs: sends requests to other nodes.
             read_back: reads the key of a write from enough replicas to find the write.
             counters: count forwarded writes.
             clock_s: the loop's clock.
             stopwatch_s: an exact clock, for receipts.
         """
         self._me = me
-        self._peers = peers
+        self._epochs = epochs
         self._read_back = read_back
         self._counters = counters
         self._clock_s = clock_s
         self._stopwatch_s = stopwatch_s
 
-    async def to_one_of(self, primaries: Sequence[NodeId], put: ClientWrite) -> Written | None:
+    async def to_one_of(
+        self, primaries: Sequence[NodeId], put: ClientWrite, epoch: int
+    ) -> Written | None:
         """Forward the write to the first primary that can coordinate it.
 
         Returns None if certainly no primary has tried. If a primary reaches too few replicas, the
-        next one is asked, because it may reach more.
+        next one is asked, because it may reach more. `epoch` is that of the placement in which
+        these are the primaries.
 
         Raises:
+            PlacementPassed: the key has other primaries by now; nothing was stored.
             Overloaded: two primaries have too much to do. No more are asked, because that would
                 load all of them; or there are no others. Definite: the write was not tried.
             QuorumError: every primary that can be reached reaches too few replicas.
@@ -85,7 +90,7 @@ class Forwarding:
         too_few: QuorumError | None = None
         for node in primaries:
             try:
-                done = await self._to(node, put)
+                done = await self._to(node, put, epoch)
             except Overloaded as error:
                 if overloaded is not None:
                     raise
@@ -101,7 +106,7 @@ class Forwarding:
             raise refused
         return None
 
-    async def _to(self, node: NodeId, put: ClientWrite) -> Written | None:
+    async def _to(self, node: NodeId, put: ClientWrite, epoch: int) -> Written | None:
         """Forward the write to `node`. None if it cannot be reached or does not serve."""
         self._counters.coord_redirs += 1
         sent_s = self._stopwatch_s()
@@ -112,7 +117,9 @@ class Forwarding:
         if trace is not None:
             trace.forwarded(node, self._me)
         try:
-            reply = await self._peers.call(node, put.message(), remaining_s)
+            reply = await self._epochs.call(node, put.message(epoch), remaining_s)
+        except PlacementAhead:
+            return None
         except PeerError as error:
             if error.definite:
                 return None

@@ -6,12 +6,15 @@ fetched. Values that a clock shows to be gone are removed without fetching.
 
 A read continues after its answer: when the last reply is in, primaries that are behind are sent the
 merged state (`read_repair.py`).
+
+New replicas that are still copying the partition are asked too. That they hold nothing yet is no
+difference to repair.
 """
 
 import asyncio
 import logging
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.codec import (
     clock_of,
     decode_clock,
@@ -20,10 +23,17 @@ from dynamo.core.codec import (
     only_tombstones,
 )
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum, ReadTally, Verdict
+from dynamo.core.joint_quorum import read_tally
+from dynamo.core.quorum import ReadQuorum, Verdict
 from dynamo.core.siblings import EMPTY, Clock, Siblings
-from dynamo.errors import CodecError, DeadlineExceeded, DynamoError, QuorumError
-from dynamo.node.calls import Send
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    PlacementPassed,
+    QuorumError,
+)
+from dynamo.node.calls import Send, is_passed
 from dynamo.node.requests.read_repair import repair_primaries
 from dynamo.node.requests.tracing import Notes
 from dynamo.node.stats import Counters
@@ -53,7 +63,8 @@ class Read:
     """One read and the answers to it.
 
     Attributes:
-        done: gets the merged state of all nodes that answered, or the error.
+        done: gets the merged state of all nodes that answered, or the error. After
+            `PlacementPassed` the read has to be made anew.
         met: whether the quorum was met. A read may return "not found" without it.
     """
 
@@ -62,11 +73,13 @@ class Read:
         "_clocks_equal",
         "_counters",
         "_decoded",
+        "_epoch",
         "_fetching",
         "_hedge",
         "_hedged",
         "_incomplete",
         "_key",
+        "_newcomers",
         "_notes",
         "_object_from",
         "_repair_until_s",
@@ -83,7 +96,7 @@ class Read:
     def __init__(
         self,
         key: bytes,
-        slots: tuple[Slot, ...],
+        route: Route,
         quorum: ReadQuorum,
         *,
         me: NodeId,
@@ -97,7 +110,7 @@ class Read:
 
         Args:
             key: encoded key.
-            slots: the nodes to ask.
+            route: the nodes to ask.
             quorum: the answers that are needed.
             me: this node; it is asked for the whole object if it is among the slots.
             send: sends a request to a node.
@@ -111,7 +124,9 @@ class Read:
             QuorumError: too few nodes can be asked; definite.
         """
         self._key = key
-        self._slots = slots
+        self._slots = slots = route.slots
+        self._newcomers = newcomers = route.preference.newcomers
+        self._epoch = route.epoch
         self._send = send
         self._replica_timeout_s = replica_timeout_s
         self._counters = counters
@@ -127,11 +142,11 @@ class Read:
         self._hedged = False
         self._clocks_equal = True
         self.met = False
-        self._tally = tally = ReadTally(quorum)
+        self._tally = tally = read_tally(quorum, route.preference.sets)
         self._object_from: NodeId | None = slots[0].node if slots else None
         for node, stands_in_for in slots:
-            tally.asked(primary=stands_in_for is None)
-            if node == me:
+            tally.asked(primary=stands_in_for is None, place=stands_in_for or node)
+            if node == me and node not in newcomers:
                 self._object_from = me
         if tally.verdict is Verdict.LOST:
             what, needed, got = tally.shortfall(before_sending=True)
@@ -153,21 +168,28 @@ class Read:
             self._ask(object_slot, version_only=False)
 
     def _ask(self, slot: Slot, *, version_only: bool) -> None:
-        request = ReplicaGet(self._key, slot.stands_in_for or "", version_only)
+        request = ReplicaGet(self._key, slot.stands_in_for or "", version_only, self._epoch)
         self._send(slot.node, request, self._replica_timeout_s, self._on_reply)
 
     def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        primary = self._is_primary(node)
-        if type(reply) is Held and self._record(node, reply.data, whole=node == self._object_from):
+        place = self._place_of(node)
+        primary = place == node
+        if type(reply) is Held and reply.data == MISSING and node in self._newcomers:
+            self._tally.missing(primary=primary, place=place)
+        elif type(reply) is Held and self._record(
+            node, reply.data, whole=node == self._object_from
+        ):
             if reply.may_lack:
                 self._incomplete.add(node)
-                self._tally.failed(primary=primary)
+                self._tally.failed(primary=primary, place=place)
             elif self._clocks[node] == MISSING:
-                self._tally.missing(primary=primary)
+                self._tally.missing(primary=primary, place=place)
             else:
-                self._tally.found(primary=primary)
+                self._tally.found(primary=primary, place=place)
+        elif is_passed(reply):
+            self._begin_anew()
         else:
-            self._tally.failed(primary=primary)
+            self._tally.failed(primary=primary, place=place)
             if node == self._object_from:
                 self._object_from = None
         if self._notes is not None:
@@ -188,10 +210,17 @@ class Read:
             for node, stands_in_for in self._slots
         )
 
-    def _is_primary(self, node: NodeId) -> bool:
+    def _begin_anew(self) -> None:
+        """The replicas of the key have changed, so no answer to this read counts."""
+        self._repaired = True
+        if not self.done.done():
+            self.done.set_exception(PlacementPassed("the placement has changed"))
+
+    def _place_of(self, node: NodeId) -> NodeId:
+        """The primary whose place a node takes, itself if it is one."""
         for slot in self._slots:
             if slot.node == node:
-                return slot.stands_in_for is None
+                return slot.stands_in_for or node
         raise AssertionError(f"{node} was not asked")
 
     def _record(self, node: NodeId, data: bytes, *, whole: bool) -> bool:
@@ -219,7 +248,7 @@ class Read:
             verdict = self._tally.verdict
             if verdict is Verdict.MET:
                 known = self._result()
-                if known is not None:
+                if known is not None and not self.done.done():
                     self.met = True
                     self.done.set_result(known)
             elif verdict is Verdict.LOST:
@@ -233,8 +262,8 @@ class Read:
             return
         if self._tally.may_be_not_found:
             known = self._merged()
-            if known is None:
-                return  # the objects of the other replicas are being fetched
+            if known is None or self.done.done():
+                return  # the objects of the other replicas are being fetched, or were just now
             if not len(known) or only_tombstones(encode_siblings(known)):
                 if self._tally.settled:
                     self.done.set_result(EMPTY)
@@ -294,7 +323,7 @@ class Read:
         if self._notes is not None:
             self._notes.fetches()
         slot = next(slot for slot in self._slots if slot.node == node)
-        request = ReplicaGet(self._key, slot.stands_in_for or "", False)
+        request = ReplicaGet(self._key, slot.stands_in_for or "", False, self._epoch)
         self._send(node, request, self._replica_timeout_s, self._on_fetched)
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -306,7 +335,8 @@ class Read:
         ):
             self._clocks.pop(node, None)
             if node not in self._incomplete:
-                self._tally.retracted(primary=self._is_primary(node))
+                place = self._place_of(node)
+                self._tally.retracted(primary=place == node, place=place)
         if self._notes is not None:
             self._notes.fetched(node, self._clocks.get(node), reply)
         self._advance()

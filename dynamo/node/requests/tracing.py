@@ -49,6 +49,11 @@ class Trace:
         self._write = Notes(self, me, self._clock_s)
         return self._write
 
+    def write_is_met(self) -> None:
+        """The quorum of the write is met."""
+        assert self._write is not None, "begin_write comes first"
+        self._write.met()
+
     def forwarded(self, node: NodeId, me: NodeId) -> None:
         """The write was sent to `node`. Without a receipt from there, no more is known."""
         self._forwarded_write = Account(coordinator=node, forwarded_by=me)

@@ -18,21 +18,23 @@ before anything is sent. If there is none and the other nodes are too few, the w
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
+from dynamo.core.joint_quorum import write_tally
 from dynamo.core.quorum import Verdict, WriteQuorum, WriteTally
 from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
     DynamoError,
+    PlacementPassed,
     QuorumError,
     RequestError,
     StorageError,
 )
-from dynamo.node.calls import Send, is_overloaded
+from dynamo.node.calls import Send, is_overloaded, is_passed
 from dynamo.node.requests.tracing import Notes
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_error
@@ -48,14 +50,17 @@ class Write:
 
     Attributes:
         acks: number of nodes that have stored it.
-        done: resolved when the quorum is met, or failed with the reason why it cannot be met.
+        done: resolved when the quorum is met, or failed with the reason why it cannot be met. After
+            `PlacementPassed` the same state has to be sent anew.
     """
 
     __slots__ = (
         "_bad_request",
         "_check_room",
         "_counters",
+        "_epoch",
         "_is_definite",
+        "_is_passed",
         "_key",
         "_me",
         "_notes",
@@ -75,12 +80,11 @@ class Write:
     def __init__(
         self,
         key: bytes,
-        slots: tuple[Slot, ...],
+        route: Route,
         quorum: WriteQuorum,
         *,
         me: NodeId,
         send: Send,
-        primaries: Callable[[], Sequence[NodeId]],
         stand_ins: Callable[[], list[NodeId]],
         check_room: CheckRoom,
         replica_timeout_s: float,
@@ -92,11 +96,10 @@ class Write:
 
         Args:
             key: encoded key.
-            slots: the nodes to ask first.
+            route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
             me: the coordinator; it keeps the hints that no other node takes.
             send: sends a request to a node.
-            primaries: returns all primaries of the key, including those that cannot be reached.
             stand_ins: returns the stand-ins that can be asked now, in order of preference.
             check_room: checks whether `me` can keep a hint.
             replica_timeout_s: a node that does not answer in this time is replaced.
@@ -112,7 +115,7 @@ class Write:
         self._quorum = quorum
         self._me = me
         self._send = send
-        self._primaries = primaries
+        self._primaries = route.preference.primaries
         self._stand_ins = stand_ins
         self._check_room = check_room
         self._stand_ins_left: list[NodeId] | None = None
@@ -124,11 +127,13 @@ class Write:
         # Whether certainly no node that failed has stored the write, and no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
+        self._is_passed = False
+        self._epoch = route.epoch
         self._waiting: dict[NodeId, NodeId | None] = {}
-        self._tally = tally = WriteTally(quorum)
-        for node, stands_in_for in slots:
+        self._tally = tally = write_tally(quorum, route.preference.sets)
+        for node, stands_in_for in route.slots:
             self._waiting[node] = stands_in_for
-            tally.asked(primary=stands_in_for is None)
+            tally.asked(primary=stands_in_for is None, place=stands_in_for or node)
         if tally.verdict is Verdict.LOST:
             raise too_few_nodes(tally)
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -155,7 +160,7 @@ class Write:
             if stand_in is not None:
                 self._waiting[stand_in] = primary
                 return
-            self._tally.failed(primary=False)
+            self._tally.failed(primary=False, place=primary)
             if self._tally.verdict is Verdict.LOST:
                 refusal = too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
@@ -169,7 +174,7 @@ class Write:
         for node, stands_in_for in self._waiting.items():
             if node != stored_by:
                 self._ask(node, stands_in_for)
-        if len(self._waiting) < self._quorum.n:
+        if len(self._waiting) < len(self._primaries):
             self._keep_hints_for_unplaced()
 
     def _note_start(self, notes: Notes) -> None:
@@ -179,12 +184,12 @@ class Write:
 
     def _keep_hints_for_unplaced(self) -> None:
         placed = {stands_in_for or node for node, stands_in_for in self._waiting.items()}
-        for primary in self._primaries():
+        for primary in self._primaries:
             if primary not in placed:
                 self._keep_hint(primary)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> None:
-        request = ReplicaPut(self._key, self._state, stands_in_for or "")
+        request = ReplicaPut(self._key, self._state, stands_in_for or "", self._epoch)
         self._send(node, request, self._replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -193,8 +198,14 @@ class Write:
         tally = self._tally
         if self._notes is not None:
             self._notes.acknowledged(node, reply)
+        place = stands_in_for or node
+        if self._is_passed:
+            return
+        if is_passed(reply):
+            self._begin_anew(node)
+            return
         if type(reply) is Done:
-            tally.stored(primary=stands_in_for is None)
+            tally.stored(primary=stands_in_for is None, place=place)
         else:
             if not (isinstance(reply, Failed | DynamoError) and reply.definite):
                 self._is_definite = False
@@ -202,8 +213,8 @@ class Write:
             if isinstance(error, BadRequest):
                 self._bad_request = error  # a stand-in would refuse it too
             else:
-                self._cover_failure(stands_in_for or node, node, reply)
-            tally.failed(primary=stands_in_for is None)
+                self._cover_failure(place, node, reply)
+            tally.failed(primary=stands_in_for is None, place=place)
         if not self.done.done():
             verdict = tally.verdict
             if verdict is Verdict.MET:
@@ -212,6 +223,17 @@ class Write:
             # certain that none has stored it.
             elif verdict is Verdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._lost())
+
+    def _begin_anew(self, node: NodeId) -> None:
+        """The replicas of the key have changed, so no answer to this write counts any more."""
+        if self.done.done():
+            # Enough old replicas have it, and the new ones copy it from them. This one may be both.
+            if asyncio.get_running_loop().time() <= self._replaces_until_s:
+                request = ReplicaPut(self._key, self._state, "")
+                self._send(node, request, self._replica_timeout_s, _ignore)
+            return
+        self._is_passed = True
+        self.done.set_exception(PlacementPassed("the placement has changed"))
 
     def _lost(self) -> RequestError:
         tally = self._tally
@@ -236,7 +258,7 @@ class Write:
             return False
         self._counters.stand_ins_asked += 1
         self._waiting[node] = primary
-        self._tally.asked(primary=False)
+        self._tally.asked(primary=False, place=primary)
         if self._notes is not None:
             self._notes.asked(node, primary)
         self._ask(node, primary)
@@ -272,4 +294,4 @@ def too_few_nodes(tally: WriteTally) -> QuorumError:
 
 
 def _ignore(_node: NodeId, _reply: Reply | DynamoError) -> None:
-    """The coordinator's own hints never count towards W."""
+    """What was sent counts towards no quorum."""

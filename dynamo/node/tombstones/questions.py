@@ -119,9 +119,13 @@ class Questions:
             question.keys.append(key)
             question.digests.append(digest)
 
+        asked = self._settled.clocks.keys()
         for key, partition, digest in ripe:
             if not primaries[key]:
                 waits[key] = "its bucket type is unknown here"
+            if self._view.ring.is_moving(partition) or not asked >= {*primaries[key]}:
+                waits[key] = "its partition is moving"
+                continue
             for node in primaries[key]:
                 ask(node, key, digest)
             for node in holders[partition]:

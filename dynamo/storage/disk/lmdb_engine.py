@@ -14,6 +14,7 @@ import asyncio
 import errno
 import os
 import queue
+import shutil
 import sys
 import threading
 from collections.abc import Sequence
@@ -26,7 +27,7 @@ from dynamo.errors import CommitFailed, StartupError, StorageError
 from dynamo.storage.commits import Commit, CommitQueue
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import create_store, reserve_lock
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Table
+from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Size, Table
 
 Durability = Literal["fsync", "os"]
 """When a batch counts as durable: once it is on the disk, or once the operating system has it.
@@ -168,6 +169,14 @@ class LmdbEngine:
     @property
     def queued_bytes(self) -> int:
         return self._queue.queued_bytes
+
+    @property
+    def size(self) -> Size:
+        """How much is stored; unused pages of the file count too."""
+        info = self._env.info()
+        held_bytes = info["last_pgno"] * self._env.stat()["psize"]
+        free_bytes = shutil.disk_usage(self._path).free
+        return Size(held_bytes, min(info["map_size"] - held_bytes, free_bytes))
 
     @property
     def commit_counts(self) -> CommitCounts:

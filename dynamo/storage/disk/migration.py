@@ -47,7 +47,7 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
         reserve_lock(store)
         with lmdb.open(str(store), map_size=map_bytes_max, max_dbs=len(Table) + 1) as env:
             try:
-                move = _Move(env, Ring((), partitions).partition_of)
+                move = _Move(env, Ring(partitions).partition_of)
             except lmdb.NotFoundError:  # the old table is gone: an earlier start moved all
                 return
             while moved := move.some():

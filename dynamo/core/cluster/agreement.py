@@ -1,0 +1,207 @@
+"""Agreement: a majority of voters decides one value per epoch (Lamport, Paxos Made Simple).
+
+A proposer asks all voters twice, under one ballot: to promise that ballot, then to accept a value.
+A voter that has promised a ballot refuses all lower ones. If a promise comes with a value that was
+accepted before, the proposer must propose that value instead of its own. Any node may propose, and
+several at once do no harm: at worst they outbid each other and must try again.
+
+Why two different values are never decided:
+
+1. Let v be decided: a majority has accepted it under ballot b. Suppose that other values were
+   proposed under ballots above b, and let c be the lowest of these ballots.
+2. A majority promised c before its value was proposed. The two majorities share a voter. It
+   accepted v before it promised c, because afterwards it would have refused b.
+3. So the proposer of c heard of a value accepted under b or above. Only v was proposed from b up to
+   c, so the value with the highest ballot was v, and c proposed v. This contradicts 1.
+
+The proof needs three things from the caller:
+
+* A voter's `Promises` are on disk before its vote is sent.
+* A ballot has one proposal. A node takes its ballots from `Promises.next_ballot` and, before it
+  asks others, votes on its own request and has that on disk, even if it is not one of the voters.
+* All proposers of an epoch know the same voters: those in the record of the epoch before.
+"""
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+import msgpack
+
+from dynamo.core.ids import NodeId, is_node_id
+from dynamo.errors import CodecError
+
+NUMBER_MAX: Final = 2**48
+"""The highest epoch, and the highest number of a ballot."""
+
+
+class Ballot(NamedTuple):
+    """The rank of a proposal: the higher one wins. No two proposals for an epoch share a ballot."""
+
+    number: int
+    by: NodeId
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether a proposal may have this ballot."""
+        return 0 < self.number <= NUMBER_MAX and is_node_id(self.by)
+
+
+NO_BALLOT: Final = Ballot(0, NodeId(""))
+"""Below all valid ballots."""
+
+
+class VoteRequest(NamedTuple):
+    """What a proposer asks of every voter.
+
+    Attributes:
+        epoch: the epoch to decide.
+        ballot: the proposal's.
+        value: None asks for a promise, a value asks to accept it.
+    """
+
+    epoch: int
+    ballot: Ballot
+    value: bytes | None
+
+
+class Vote(NamedTuple):
+    """A voter's answer.
+
+    Attributes:
+        promised: the highest ballot that it has promised. The answer is yes if this is the ballot
+            of the request, and no if it is higher.
+        accepted: the ballot of the value that it accepted last; `NO_BALLOT` if none.
+        value: that value; b"" if none.
+    """
+
+    promised: Ballot
+    accepted: Ballot
+    value: bytes
+
+
+class Promises(NamedTuple):
+    """What a voter must remember. It concerns one epoch, as all earlier ones are decided.
+
+    Attributes:
+        epoch: the last epoch that it was asked about; 0 if never asked.
+        promised: see `Vote`.
+        accepted: see `Vote`.
+        value: see `Vote`.
+    """
+
+    epoch: int = 0
+    promised: Ballot = NO_BALLOT
+    accepted: Ballot = NO_BALLOT
+    value: bytes = b""
+
+    def vote(self, request: VoteRequest) -> tuple["Promises", Vote]:
+        """The promises to store, and the vote to send once they are on disk.
+
+        Asked again, a voter gives the same answer, unless it has promised a higher ballot since.
+
+        Raises:
+            ValueError: the ballot is invalid, or the epoch is an earlier one. Its proposer needs
+                the decided value instead of a vote.
+        """
+        epoch, ballot, value = request
+        if not self.epoch <= epoch <= NUMBER_MAX or not ballot.is_valid:
+            raise ValueError(f"no vote on {ballot} for epoch {epoch} after epoch {self.epoch}")
+        after = self if epoch == self.epoch else Promises(epoch)
+        if ballot >= after.promised:
+            after = after._replace(promised=ballot)
+            if value is not None:
+                after = after._replace(accepted=ballot, value=value)
+        return after, Vote(after.promised, after.accepted, after.value)
+
+    def next_ballot(self, by: NodeId, outbid: Ballot | None = None) -> Ballot:
+        """A new ballot for node `by`, whose promises these are.
+
+        Args:
+            by: the proposer.
+            outbid: the ballot that ended its last proposal, if any.
+        """
+        return Ballot(max(self.promised, outbid or NO_BALLOT).number + 1, by)
+
+
+def encode_promises(promises: Promises) -> bytes:
+    """Promises as bytes: [epoch, [number, by], [number, by], value] in msgpack."""
+    encoded: bytes = msgpack.packb(promises)
+    return encoded
+
+
+def decode_promises(data: bytes) -> Promises:
+    """The inverse of `encode_promises`.
+
+    Raises:
+        CodecError: no voter can have made these promises.
+    """
+    try:
+        epoch, promised, accepted, value = msgpack.unpackb(data)
+        promises = Promises(epoch, Ballot(*promised), Ballot(*accepted), value)
+    except Exception as error:  # msgpack raises many kinds
+        raise CodecError(f"not a voter's promises: {error}") from error
+    if (
+        type(epoch) is not int
+        or not 0 <= epoch <= NUMBER_MAX
+        or type(value) is not bytes
+        or not _is_ballot_or_none(promises.promised)
+        or not _is_ballot_or_none(promises.accepted)
+        or promises.accepted > promises.promised
+        or (value and promises.accepted == NO_BALLOT)
+    ):
+        raise CodecError("a voter's promises are out of their limits")
+    return promises
+
+
+def _is_ballot_or_none(ballot: Ballot) -> bool:
+    if type(ballot.number) is not int or type(ballot.by) is not str:
+        return False
+    return ballot.is_valid or ballot == NO_BALLOT
+
+
+class Proposal:
+    """One attempt to decide an epoch.
+
+    The caller sends `request` to all voters, and again to those that do not answer. It gives each
+    answer to `take`, its own vote included, until `decided` is set or it gives up.
+
+    Attributes:
+        request: what to ask now. It changes once, when a majority has promised.
+        decided: the value that a majority has accepted, which may be another than the proposed one;
+            None while there is none.
+        outbid: the highest ballot for which a voter refused this one. The proposal may still
+            succeed, but need not. The next one needs a higher ballot.
+    """
+
+    __slots__ = ("_value", "_voters", "_votes", "decided", "outbid", "request")
+
+    def __init__(
+        self, epoch: int, ballot: Ballot, value: bytes, voters: Collection[NodeId]
+    ) -> None:
+        self.request = VoteRequest(epoch, ballot, None)
+        self.decided: bytes | None = None
+        self.outbid: Ballot | None = None
+        self._value = value
+        self._voters = frozenset(voters)
+        self._votes: dict[NodeId, Vote] = {}  # those that say yes to `request`
+
+    def take(self, voter: NodeId, request: VoteRequest, vote: Vote) -> None:
+        """Count a voter's answer to `request`.
+
+        Answers to an earlier request, repeated ones and those of strangers change nothing.
+        """
+        if request != self.request or voter not in self._voters:
+            return
+        if vote.promised != request.ballot:
+            self.outbid = max(vote.promised, self.outbid or request.ballot)
+            return
+        self._votes[voter] = vote
+        if len(self._votes) <= len(self._voters) // 2:
+            return
+        if request.value is None:
+            latest = max(self._votes.values(), key=lambda vote: vote.accepted)
+            value = self._value if latest.accepted == NO_BALLOT else latest.value
+            self.request = request._replace(value=value)
+            self._votes = {}
+        else:
+            self.decided = request.value

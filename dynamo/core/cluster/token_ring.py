@@ -1,0 +1,45 @@
+"""The ring of data formats up to 4, whose member records hold tokens.
+
+A token is a partition that a member took when it joined. The replicas of a partition are the nodes
+of the tokens that a clockwise walk from it meets, nearest first, with as many zones as possible
+among the first ones. Clusters that have such records begin with the placement that follows from
+them, so that no key moves.
+"""
+
+from collections.abc import Iterable
+
+from dynamo.core.cluster.dealing import Replicas
+from dynamo.core.cluster.membership import MemberRecord
+from dynamo.core.cluster.placement import Placement, Seat, first
+from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.ids import NodeId
+from dynamo.core.quorum import N_MAX
+
+
+def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Placement | None:
+    """The first placement of a cluster whose members have tokens; None if none has any.
+
+    It lists all replicas that a bucket can have.
+    """
+    members = sorted((one for one in records if one.tokens), key=lambda one: one.node_id)
+    owners: dict[int, NodeId] = {}
+    for member in members:
+        for token in member.tokens:
+            owners.setdefault(token, member.node_id)  # of two claims, that of the lower id counts
+    if not owners:
+        return None
+    zones = {member.node_id: member.zone for member in members}
+    tokens = sorted(owners)
+    replicas: list[Replicas] = []
+    for place, token in enumerate(tokens):
+        walk = dict.fromkeys(owners[other] for other in tokens[place:] + tokens[:place])
+        preferred = tuple(spread_over_zones(list(walk), zones)[:N_MAX])
+        replicas += [preferred] * (token + 1 - len(replicas))
+    replicas += [replicas[0]] * (partitions - len(replicas))
+    holding = set(owners.values())
+    seats = {
+        member.node_id: Seat(member.weight, member.zone)
+        for member in members
+        if member.node_id in holding
+    }
+    return first(seats, replicas)

@@ -1,0 +1,181 @@
+"""Quorums of a partition that moves: the old replicas and the new ones, each by themselves.
+
+While a partition moves from one replica set to another, a request needs its quorum in both. So it
+has a replica in common with every request that knows only one of the sets, and none of them can
+miss a write of the other (`core/cluster/placement.py` has the proof).
+
+    old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
+
+A node in both sets counts in both. A stand-in counts where the node that it replaces does.
+
+The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
+of s nodes needs the same share of them, R * s / N rounded up. Since R + W > N, two such quorums
+still have a node in common.
+"""
+
+from collections.abc import Iterator, Sequence, Set
+from dataclasses import replace
+
+from dynamo.core.ids import NodeId
+from dynamo.core.quorum import (
+    ReadQuorum,
+    ReadTally,
+    Shortfall,
+    Verdict,
+    WriteQuorum,
+    WriteTally,
+)
+
+Sets = Sequence[Set[NodeId]]
+"""The replica sets of a partition that moves, the old one first."""
+
+
+class JointWriteTally(WriteTally):
+    """Counts the copies of a write in each set, and in all together."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self, quorum: WriteQuorum, sets: Sets) -> None:
+        super().__init__(quorum)
+        self._parts = [(nodes, WriteTally(_write_quorum(quorum, len(nodes)))) for nodes in sets]
+
+    def _of(self, place: str) -> Iterator[WriteTally]:
+        return (tally for nodes, tally in self._parts if place in nodes)
+
+    def asked(self, *, primary: bool, place: str = "") -> None:
+        super().asked(primary=primary)
+        for tally in self._of(place):
+            tally.asked(primary=primary)
+
+    def stored(self, *, primary: bool, place: str = "") -> None:
+        super().stored(primary=primary)
+        for tally in self._of(place):
+            tally.stored(primary=primary)
+
+    def failed(self, *, primary: bool, place: str = "") -> None:
+        super().failed(primary=primary)
+        for tally in self._of(place):
+            tally.failed(primary=primary)
+
+    @property
+    def verdict(self) -> Verdict:
+        """Met if every set has its quorum, lost if one cannot have it any more."""
+        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts)])
+
+    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
+        """What the set lacks that decides."""
+        for _, tally in self._parts:
+            if tally.verdict is Verdict.LOST:
+                return tally.shortfall(before_sending=before_sending)
+        return super().shortfall(before_sending=before_sending)
+
+
+class JointReadTally(ReadTally):
+    """Counts the answers to a read in each set, and in all together.
+
+    New replicas are still copying. That they hold nothing says nothing about the key, but it
+    counts as an answer. So only the old set decides whether "not found" counts (`notfound_ok`).
+    """
+
+    __slots__ = ("_old", "_parts")
+
+    def __init__(self, quorum: ReadQuorum, sets: Sets) -> None:
+        answers = replace(quorum, notfound_ok=True, basic_quorum=False)
+        super().__init__(answers)
+        self._parts = [
+            (nodes, ReadTally(_read_quorum(quorum if i == 0 else answers, len(nodes))))
+            for i, nodes in enumerate(sets)
+        ]
+        self._old = self._parts[0][1]
+
+    def _of(self, place: str) -> Iterator[ReadTally]:
+        return (tally for nodes, tally in self._parts if place in nodes)
+
+    def asked(self, *, primary: bool, place: str = "") -> None:
+        super().asked(primary=primary)
+        for tally in self._of(place):
+            tally.asked(primary=primary)
+
+    def found(self, *, primary: bool, place: str = "") -> None:
+        super().found(primary=primary)
+        for tally in self._of(place):
+            tally.found(primary=primary)
+
+    def missing(self, *, primary: bool, place: str = "") -> None:
+        super().missing(primary=primary)
+        for tally in self._of(place):
+            tally.missing(primary=primary)
+
+    def failed(self, *, primary: bool, place: str = "") -> None:
+        super().failed(primary=primary)
+        for tally in self._of(place):
+            tally.failed(primary=primary)
+
+    def retracted(self, *, primary: bool, place: str = "") -> None:
+        super().retracted(primary=primary)
+        for tally in self._of(place):
+            tally.retracted(primary=primary)
+
+    @property
+    def verdict(self) -> Verdict:
+        """Met if every set has its quorum, lost if one cannot have it any more."""
+        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts)])
+
+    @property
+    def only_not_found(self) -> bool:
+        """Whether no old replica failed and none holds the key."""
+        return self._old.only_not_found
+
+    @property
+    def may_be_not_found(self) -> bool:
+        """Whether no old replica failed and at least one lacks the key."""
+        return self._old.may_be_not_found
+
+    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
+        """What the set lacks that decides."""
+        for _, tally in self._parts:
+            if tally.verdict is Verdict.LOST:
+                return tally.shortfall(before_sending=before_sending)
+        return super().shortfall(before_sending=before_sending)
+
+
+def write_tally(quorum: WriteQuorum, sets: Sets) -> WriteTally:
+    """The tally of a write; `sets` is empty if the partition does not move."""
+    return JointWriteTally(quorum, sets) if sets else WriteTally(quorum)
+
+
+def read_tally(quorum: ReadQuorum, sets: Sets) -> ReadTally:
+    """The tally of a read; `sets` is empty if the partition does not move."""
+    return JointReadTally(quorum, sets) if sets else ReadTally(quorum)
+
+
+def _joined(verdicts: list[Verdict]) -> Verdict:
+    if Verdict.LOST in verdicts:
+        return Verdict.LOST
+    return Verdict.PENDING if Verdict.PENDING in verdicts else Verdict.MET
+
+
+def _write_quorum(quorum: WriteQuorum, nodes: int) -> WriteQuorum:
+    return replace(
+        quorum,
+        n=nodes,
+        w=share_of(quorum.w, nodes, quorum.n),
+        pw=share_of(quorum.pw, nodes, quorum.n),
+        dw=share_of(quorum.dw, nodes, quorum.n),
+        node_confirms=share_of(quorum.node_confirms, nodes, quorum.n),
+    )
+
+
+def _read_quorum(quorum: ReadQuorum, nodes: int) -> ReadQuorum:
+    return replace(
+        quorum,
+        n=nodes,
+        r=share_of(quorum.r, nodes, quorum.n),
+        pr=share_of(quorum.pr, nodes, quorum.n),
+        node_confirms=share_of(quorum.node_confirms, nodes, quorum.n),
+    )
+
+
+def share_of(needed: int, nodes: int, n: int) -> int:
+    """How many of some nodes correspond to `needed` of n."""
+    return min(-(-needed * nodes // n), nodes)
