@@ -6,6 +6,7 @@ memory, and it needs neither terminal tables nor an HTTP client.
 
 import asyncio
 import errno
+import gc
 import mimetypes
 import os
 import sys
@@ -123,8 +124,9 @@ def main() -> None:
 @click.option(
     "--nodes",
     type=click.IntRange(1, 100),
-    help="Number of nodes; by default as many as the data directory has, 5 if it is new. With fewer"
-    " than 3, each key has as many replicas as there are nodes, unless the settings say otherwise.",
+    help="Number of nodes; by default as many as the data directory has, 5 if it is new. More than"
+    " it has are added to the cluster. A cluster that begins with fewer than 3 has as many replicas"
+    " of each key as it has nodes then, unless the settings say otherwise.",
 )
 @click.option(
     "--base-port",
@@ -194,8 +196,11 @@ def serve(config: Path, stop_on_eof: bool) -> None:
 
     It prints one line on standard output when it is ready to serve. The log goes to standard error.
     """
+    gc.disable()  # imports leave no garbage, and looking for it slows them down
     from dynamo.serve import serve as run_node
 
+    gc.freeze()
+    gc.enable()
     run_node(config, stop_on_eof=stop_on_eof)
 
 

@@ -92,7 +92,7 @@ def write(settings: Settings, path: Path) -> None:
         lines.append(f"[{title}]")
         lines += [f"{f.name} = {_toml(getattr(table, f.name))}" for f in fields(table)]
         lines.append("")
-    _replace(path, "\n".join(lines))
+    replace_file(path, "\n".join(lines))
 
 
 def write_shared(settings: Settings, path: Path) -> None:
@@ -109,10 +109,10 @@ def write_shared(settings: Settings, path: Path) -> None:
             if f.name not in OWN and getattr(table, f.name) != default:
                 lines.append(f"{f.name} = {_toml(getattr(table, f.name))}")
         lines.append("")
-    _replace(path, "\n".join(lines))
+    replace_file(path, "\n".join(lines))
 
 
-def _replace(path: Path, text: str) -> None:
+def replace_file(path: Path, text: str) -> None:
     """Replace a file atomically. An unchanged file is not written, because the disk may be full."""
     content = text.encode()
     with suppress(FileNotFoundError):

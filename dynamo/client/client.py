@@ -131,6 +131,14 @@ class Client:
         """The owner of each partition."""
         return await self._report("/admin/ring")
 
+    async def placement(self) -> JsonObject:
+        """The nodes that serve each partition, and their addresses."""
+        return await self._report("/admin/placement")
+
+    async def cluster(self) -> JsonObject:
+        """The share of each node, what moves between them, and how far that is."""
+        return await self._report("/admin/cluster")
+
     async def divergence(self, *, keys_max: int) -> JsonObject:
         """Whether the replicas of each partition are equal, and some of the keys that differ."""
         return await self._report("/admin/divergence", ("keys_max", str(keys_max)))

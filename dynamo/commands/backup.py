@@ -28,7 +28,7 @@ from rich.progress import (
 
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
-from dynamo.local.cluster_directory import DATA, MARKER, SHARED
+from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
 from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, LOCK_FILE
 from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached, encoded
@@ -101,7 +101,8 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
         except StartupError as error:
             raise StorageError(f"the store in {source / node / ENGINE} is damaged") from error
     if is_cluster:  # the marker last: `dynamo up` refuses a directory without it
-        _copy_files(source, copy, [SHARED, MARKER])
+        history = [HISTORY] if (source / HISTORY).exists() else []
+        _copy_files(source, copy, [*history, SHARED, MARKER])
     for directory, _, _ in os.walk(copy):
         sync_directory(Path(directory))
     sync_directory(copy.parent)

@@ -2,7 +2,8 @@
 
 Events are printed as lines. On a terminal, a table below them shows the current state of the nodes.
 A node that dies is not restarted, so that users can see the effect of a failure; the event line has
-the command that starts it again.
+the command that starts it again. A node that has left the cluster or was removed is not started
+any more.
 """
 
 import asyncio
@@ -19,10 +20,12 @@ from rich.text import Text
 
 from dynamo.client.client import Client
 from dynamo.client.reports import Load, Members, checked, members_of, seen_up
+from dynamo.commands.up_moves import MoveLines, Moving
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.local.cluster import LocalCluster
+from dynamo.local.cluster import N_VAL_DEFAULT, LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
+from dynamo.local.settling import removed_in
 
 REFRESH_S = 1.0
 
@@ -52,6 +55,7 @@ class NodeView:
         load: its client requests; None if it does not answer.
         other_pid: process id of the node if its first process has ended and a user started it
             again; 0 if the process does not tell its id, None if there is no such process.
+        is_removed: it has left the cluster, or was removed.
     """
 
     state: ProcessState
@@ -59,6 +63,7 @@ class NodeView:
     asked: int
     load: Load | None
     other_pid: int | None = None
+    is_removed: bool = False
 
     @property
     def process(self) -> str:
@@ -156,12 +161,19 @@ def _print_first_steps(cluster: LocalCluster, console: Console) -> None:
     )
     console.print(f"  curl {last}/buckets/b/keys/k")
     console.print(f"  dynamo status --node {first}")
+    console.print(f"\nThe console is at {first}/console")
+    if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
+        console.print(
+            f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
+            " unless the settings name one; raise it in the properties of a bucket or type."
+        )
     console.print("\nCtrl-C stops all nodes.")
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
     """Show events until `stopping` is set (returns 0) or no node is left (returns 1)."""
     before: dict[NodeId, NodeView] = {}
+    moves = MoveLines()
     async with AsyncExitStack() as open_here:
         clients = {
             node_id: await open_here.enter_async_context(Client([node.url], timeout_s=ASK_S_MAX))
@@ -170,11 +182,22 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
         live = None
         if console.is_terminal:
             live = open_here.enter_context(Live(console=console, auto_refresh=False))
-        while not stopping.is_set():
+        while True:
+            is_last = stopping.is_set()  # one more look, for nodes that have left just now
             now = await _observe(cluster, clients)
+            for node in await cluster.drop({name for name in now if now[name].is_removed}):
+                del clients[node.node_id], now[node.node_id]
+                console.print(
+                    f"{node.node_id} is no member any more; {node.log_path.parent} can be deleted"
+                )
+            if is_last:
+                return 0
             for node in cluster.nodes.values():
                 for line in events(node, before.get(node.node_id), now[node.node_id]):
                     console.print(line)
+            answering = [clients[name] for name in now if now[name].load is not None]
+            for line in await _moved(moves, answering[0]) if answering else ():
+                console.print(line)
             if live is not None:
                 live.update(overview(cluster, now, console), refresh=True)
             if all(view.process == ProcessState.DIED for view in now.values()):
@@ -182,26 +205,37 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
                 return 1
             before = now
             await _run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
-    return 0
+
+
+async def _moved(moves: MoveLines, client: Client) -> list[str]:
+    try:
+        report = checked(await client.cluster(), Moving)
+    except DynamoError:
+        return []
+    return moves.after(report, asyncio.get_running_loop().time())
 
 
 async def _observe(
     cluster: LocalCluster, clients: Mapping[NodeId, Client]
 ) -> dict[NodeId, NodeView]:
+    # Before the nodes are asked: if one has ended because it left, their answers say so.
+    states = {node_id: node.state for node_id, node in cluster.nodes.items()}
     answers = dict(zip(clients, await asyncio.gather(*map(_ask, clients.values())), strict=True))
     reports = [answer.members for answer in answers.values() if answer is not None]
+    removed = removed_in(reports)
     views = {}
-    for node_id, node in cluster.nodes.items():
+    for node_id, state in states.items():
         up_by, asked = seen_up(node_id, reports)
         answer = answers.get(node_id)
-        died = node.state is ProcessState.DIED
+        died = state is ProcessState.DIED
         is_it = answer is not None and answer.members.node == node_id
         views[node_id] = NodeView(
-            state=node.state,
+            state=state,
             up_by=up_by,
             asked=asked,
             load=None if answer is None else answer.load,
             other_pid=answer.pid if answer is not None and died and is_it else None,
+            is_removed=node_id in removed,
         )
     return views
 

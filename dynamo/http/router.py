@@ -16,6 +16,7 @@ from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
+from dynamo.http.resources.placement import PlacementReport
 from dynamo.http.resources.preflist import Preflist
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.routes import Resource, Target, resolve
@@ -107,6 +108,7 @@ class Router:
             Resource.ADMIN_MEMBERS: _get(admin.members),
             Resource.ADMIN_MEMBER: {"DELETE": admin.remove},
             Resource.ADMIN_RING: _get(admin.ring),
+            Resource.ADMIN_PLACEMENT: _get(PlacementReport(node).read),
             Resource.ADMIN_LOCATE: _get(admin.locate),
             Resource.ADMIN_LOCAL: _get(admin.local),
             Resource.ADMIN_HINTS: _get(admin.hints),

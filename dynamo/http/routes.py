@@ -38,6 +38,7 @@ class Resource(enum.Enum):
     ADMIN_MEMBERS = enum.auto()
     ADMIN_MEMBER = enum.auto()
     ADMIN_RING = enum.auto()
+    ADMIN_PLACEMENT = enum.auto()
     ADMIN_LOCATE = enum.auto()
     ADMIN_LOCAL = enum.auto()
     ADMIN_HINTS = enum.auto()
@@ -79,6 +80,7 @@ _ONE_PART = {
 _ADMIN: dict[tuple[str, ...], Resource] = {
     ("members",): Resource.ADMIN_MEMBERS,
     ("ring",): Resource.ADMIN_RING,
+    ("placement",): Resource.ADMIN_PLACEMENT,
     ("hints",): Resource.ADMIN_HINTS,
     ("hints", "wait"): Resource.ADMIN_HINTS_WAIT,
     ("divergence",): Resource.ADMIN_DIVERGENCE,

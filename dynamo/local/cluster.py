@@ -5,22 +5,21 @@ HTTP on base port + i - 1, and its peers on base port + 1000 + i - 1.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self, cast
 
-from dynamo.client.client import Client
-from dynamo.client.reports import members_of
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.ids import NodeId
-from dynamo.errors import ConfigError, DynamoError, StartupError
-from dynamo.local.cluster_directory import DATA, ClusterDirectory
-from dynamo.local.node_process import COMMAND, NodeProcess
+from dynamo.errors import ConfigError, StartupError
+from dynamo.local.cluster_directory import DATA, ClusterDirectory, number_of
+from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
 from dynamo.local.ports import require_free
+from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
 from dynamo.settings import Settings, load_shared, write_shared
 
 BASE_PORT_DEFAULT: Final = 8098
@@ -33,9 +32,18 @@ CONNECTED_S_MAX: Final = 3.0
 A restarted node serves at once, but has no connections for about 100 ms.
 """
 
-_POLL_S: Final = 0.05
+SETTLED_S_MAX: Final = 60.0
 
-_N_VAL_DEFAULT: Final = cast("int", DEFAULTS["n_val"])
+_READY_S_EACH: Final = 1.0
+"""Each node extends the time for a start by this, since all share the machine."""
+
+_FOUNDER: Final = NodeId("n1")
+"""The lowest seed may found a cluster. n1 stays a seed when it is gone, so that a new n10, which
+sorts before n2, never founds a second one."""
+
+Adjust = Callable[[NodeConfig], NodeConfig]
+
+N_VAL_DEFAULT: Final = cast("int", DEFAULTS["n_val"])
 
 
 class LocalCluster:
@@ -45,7 +53,7 @@ class LocalCluster:
 
     Attributes:
         data_dir: the common directory.
-        nodes: the nodes by id, in order; empty before the start.
+        nodes: the nodes by id, in order, without removed ones; empty before the start.
     """
 
     def __init__(
@@ -56,19 +64,20 @@ class LocalCluster:
         base_port: int = BASE_PORT_DEFAULT,
         fresh: bool = False,
         shared: Settings | None = None,
-        adjust: Callable[[NodeConfig], NodeConfig] = lambda config: config,
+        adjust: Adjust = lambda config: config,
         command: Sequence[str] = COMMAND,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 
         Args:
             data_dir: see `cluster_directory.py`.
-            nodes: the number of nodes; None for as many as `data_dir` has, 5 if it is new.
+            nodes: the number of nodes; None for as many as `data_dir` has, 5 if it is new. More
+                than it has join the cluster.
             base_port: the HTTP port of n1.
             fresh: delete the data of an earlier cluster in `data_dir`.
             shared: the settings of all nodes; None for those of the last start in `data_dir`, or
                 the defaults if it is new. With fewer nodes than Riak's default `n_val`, the default
-                is the number of nodes.
+                is the number of nodes at the first start.
             adjust: changes the settings of each node before its start.
             command: the command to run instead of `python -m dynamo`.
         """
@@ -87,6 +96,11 @@ class LocalCluster:
         """The HTTP addresses of the nodes."""
         return [node.url for node in self.nodes.values()]
 
+    @property
+    def founders(self) -> int:
+        """The number of nodes at the first start. Only known while the cluster runs."""
+        return self._opened().founders
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self
@@ -102,6 +116,8 @@ class LocalCluster:
     async def start(self) -> None:
         """Start all nodes, and wait until they serve and are connected to each other.
 
+        A new cluster is also `settled` then. In an old one, partitions may be moving.
+
         Raises:
             ConfigError: the port numbers get too high, or the stored settings are invalid.
             StartupError: the directory or a port is in use, the data is of another cluster, or a
@@ -109,20 +125,64 @@ class LocalCluster:
         """
         try:
             self._prepare()
-            for node in self.nodes.values():
-                await node.start()
-            outcomes = await asyncio.gather(
-                *(node.ready() for node in self.nodes.values()), return_exceptions=True
-            )
-            for outcome in outcomes:
-                if outcome is not None:
-                    raise outcome
-            with suppress(TimeoutError):  # the chaos lab may have cut connections on purpose
-                async with asyncio.timeout(CONNECTED_S_MAX):
-                    await asyncio.gather(*map(self._until_connected, self.urls))
+            await self._start(list(self.nodes.values()))
+            if self._opened().is_new:
+                await self.settled()
         except BaseException:
             await self.stop()
             raise
+
+    async def add(
+        self, count: int = 1, adjust: Adjust = lambda config: config
+    ) -> list[NodeProcess]:
+        """Start new nodes and wait until they serve. They have their share once all is `settled`.
+
+        Args:
+            count: the number of nodes.
+            adjust: changes their settings, after the cluster's own `adjust`.
+
+        Raises:
+            ConfigError: the port numbers get too high.
+            StartupError: a port is in use, or a node does not start. The others go on running.
+        """
+        directory = self._opened()
+        node_ids = directory.unused_ids(count)
+        of_nodes = [replace(one, node=adjust(one.node)) for one in self._settings(node_ids)]
+        self._require_startable(of_nodes)
+        directory.add(node_ids)
+        seeds = tuple(map(self._seed, node_ids))
+        for node in self.nodes.values():  # its present seeds may all be gone at its next start
+            node.reconfigure(lambda config: replace(config, seeds=config.seeds + seeds))
+        added = [self._make(settings) for settings in of_nodes]
+        await self._start(added)
+        return added
+
+    async def settled(self, timeout_s: float = SETTLED_S_MAX) -> None:
+        """Wait until nothing moves, leaving nodes have ended, and all that serve are members.
+
+        Nodes with `join = "ask"` may go on waiting.
+
+        Raises:
+            StartupError: not in time; the text says what is missing.
+        """
+        why = "no node answered"
+        try:
+            async with asyncio.timeout(timeout_s):
+                while why := await self._unsettled():  # noqa: ASYNC110  of other processes
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            raise StartupError(f"the cluster is not settled after {timeout_s:g} s: {why}") from None
+        await self.drop(await ask_removed(self._serving()[:1]))
+
+    async def drop(self, removed: Set[str]) -> list[NodeProcess]:
+        """Stop the nodes that the cluster reports as removed, for good. Returns them."""
+        with suppress(StartupError):  # on a full disk; the next start finds them out again
+            self._opened().note_removed(removed)
+        gone = [node for node in self.nodes.values() if node.node_id in removed]
+        for node in gone:
+            await node.stop()
+            self.nodes.pop(node.node_id, None)
+        return gone
 
     async def stop(self) -> None:
         """Stop all nodes, if necessary by force, and release the directory."""
@@ -131,66 +191,104 @@ class LocalCluster:
             self._directory.close()
             self._directory = None
 
-    async def _until_connected(self, url: str) -> None:
-        async with Client([url], timeout_s=CONNECTED_S_MAX) as client:
-            while True:
-                with suppress(DynamoError):
-                    report = await members_of(client)
-                    reached = {member.node for member in report.members if member.opinion == "up"}
-                    if reached.issuperset(self.nodes):
-                        return
-                await asyncio.sleep(_POLL_S)
+    def _opened(self) -> ClusterDirectory:
+        assert self._directory is not None, "the cluster does not run"
+        return self._directory
+
+    def _serving(self) -> list[NodeProcess]:
+        return [node for node in self.nodes.values() if node.state is ProcessState.SERVING]
+
+    async def _unsettled(self) -> str:
+        serving = self._serving()
+        expected = {node.node_id for node in serving if node.config.join == "auto"}
+        return await unsettled(serving, expected)
+
+    async def _start(self, nodes: Sequence[NodeProcess]) -> None:
+        for node in reversed(nodes):  # the founder last, since it waits only briefly for others
+            await node.start()
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + READY_S_MAX + _READY_S_EACH * len(nodes)
+        failures = {}
+        for node in nodes:  # in turn: pinging all at once takes CPU that they need
+            try:
+                await node.ready(max(deadline_s - now_s(), _READY_S_EACH))
+            except StartupError as error:
+                failures[node.node_id] = error
+        await self.drop(await ask_removed(self._serving()))
+        for node_id, failure in failures.items():
+            if node_id in self.nodes:
+                raise failure
+        serving = self._serving()
+        with suppress(TimeoutError):  # the chaos lab may have cut connections on purpose
+            async with asyncio.timeout(CONNECTED_S_MAX):
+                for node in serving:
+                    await until_connected(node, {peer.node_id for peer in serving})
 
     def _prepare(self) -> None:
         assert self._directory is None, "the cluster runs already"
         directory = ClusterDirectory(self.data_dir, nodes=self._count, fresh=self._fresh)
         self._directory = directory
-        shared = self._shared or _load_shared(directory)
-        of_nodes = self._settings(shared, directory.nodes)
+        self._shared = shared = self._shared or _load_shared(directory)
+        of_nodes = self._settings(directory.node_ids)
         directory.require_same_cluster(shared.cluster.name, shared.cluster.partitions)
+        self._require_startable(of_nodes)
+        _save_shared(shared, directory)
+        self.nodes.clear()
+        for settings in of_nodes:
+            self._make(settings)
+
+    def _require_startable(self, of_nodes: Sequence[Settings]) -> None:
         for settings in of_nodes:
             config = settings.node
-            directory.require_idle(config.node_id)
+            self._opened().require_idle(config.node_id)
             require_free(config.http_address, f"for HTTP of {config.node_id}")
             require_free(config.rpc_address, f"for the peers of {config.node_id}")
-        _save_shared(shared, directory)
-        homes = [directory.node_directory(settings.node.node_id) for settings in of_nodes]
-        for settings, home in zip(of_nodes, homes, strict=True):
-            config = settings.node
-            node = NodeProcess(settings, home, directory.lock_fd, command=self._command)
-            if node.log_path.exists():
-                node.log_path.replace(home / "log.old")
-            self.nodes[config.node_id] = node
 
-    def _settings(self, shared: Settings, count: int) -> list[Settings]:
+    def _make(self, settings: Settings) -> NodeProcess:
+        directory = self._opened()
+        home = directory.node_directory(settings.node.node_id)
+        node = NodeProcess(settings, home, directory.lock_fd, command=self._command)
+        if node.log_path.exists():
+            node.log_path.replace(home / "log.old")
+        self.nodes[node.node_id] = node
+        return node
+
+    def _settings(self, node_ids: Sequence[NodeId]) -> list[Settings]:
+        assert self._shared is not None
+        directory = self._opened()
+        known = dict.fromkeys([_FOUNDER, *directory.node_ids, *node_ids])
+        count = max(map(number_of, known))
         highest = self._base_port + RPC_PORT_OFFSET + count - 1
         if self._base_port < 1 or highest > 65535:
             raise ConfigError(
                 f"the base port is {self._base_port}, but with {count} nodes it must be from 1 to"
                 f" {65535 - highest + self._base_port}"
             )
-        pattern = shared.node
-        alone = [
-            replace(
-                pattern,
-                node_id=NodeId(f"n{i + 1}"),
-                data_dir=Path(DATA),
-                http_port=self._base_port + i,
-                rpc_port=self._base_port + RPC_PORT_OFFSET + i,
-            )
-            for i in range(count)
-        ]
-        seeds = tuple(Seed(config.node_id, config.advertised_rpc) for config in alone)
-        cluster = _limit_replicas(shared.cluster, count)
+        seeds = tuple(map(self._seed, known))
+        cluster = _limit_replicas(self._shared.cluster, directory.founders)
         return [
-            Settings(cluster=cluster, node=self._adjust(replace(config, seeds=seeds)))
-            for config in alone
+            Settings(cluster=cluster, node=self._adjust(replace(self._config(node), seeds=seeds)))
+            for node in node_ids
         ]
+
+    def _seed(self, node_id: NodeId) -> Seed:
+        return Seed(node_id, self._config(node_id).advertised_rpc)
+
+    def _config(self, node_id: NodeId) -> NodeConfig:
+        assert self._shared is not None
+        port = self._base_port + number_of(node_id) - 1
+        return replace(
+            self._shared.node,
+            node_id=node_id,
+            data_dir=Path(DATA),
+            http_port=port,
+            rpc_port=port + RPC_PORT_OFFSET,
+        )
 
 
 def _limit_replicas(cluster: ClusterConfig, nodes: int) -> ClusterConfig:
     """Set the default number of replicas to the number of nodes, if there are too few nodes."""
-    if nodes >= _N_VAL_DEFAULT:
+    if nodes >= N_VAL_DEFAULT:
         return cluster
     reachable = {"n_val": nodes}
     return replace(

@@ -5,6 +5,7 @@
     data_dir/n1/log           its standard output and error; log.old is from the previous run
     data_dir/n1/data/         its data
     data_dir/dynamo-up.toml   the settings shared by all nodes, as last given
+    data_dir/members.json     exists once nodes were added or removed; see `_History`
 
 The node processes inherit the locked file. The lock is released when all of them have ended, in any
 way, so it cannot be stale like a process id in a file.
@@ -15,22 +16,47 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
+from dynamo.settings import replace_file
 
 MARKER: Final = "dynamo-up.json"
 
 SHARED: Final = "dynamo-up.toml"
 
+HISTORY: Final = "members.json"
+
 DATA: Final = "data"
 """The data directory inside the directory of a node."""
 
 NODES_DEFAULT: Final = 5
+
+
+_NAME: Final = r"n[1-9][0-9]{0,3}"
+
+
+class _History(msgspec.Struct, frozen=True):
+    """What the directories of the nodes do not tell.
+
+    Attributes:
+        founders: the number of nodes at the first start, from which the default `n_val` follows.
+        removed: the nodes that have left or were removed. Their names are never used again.
+    """
+
+    founders: Annotated[int, msgspec.Meta(ge=1)]
+    removed: frozenset[Annotated[str, msgspec.Meta(pattern=rf"\A{_NAME}\Z")]] = frozenset()
+
+
+def number_of(node_id: str) -> int:
+    """The i of the node `ni`."""
+    return int(node_id[1:])
 
 
 class ClusterDirectory:
@@ -39,7 +65,8 @@ class ClusterDirectory:
     Attributes:
         path: the absolute path.
         lock_fd: the locked file, to be inherited by every node process.
-        nodes: the number of nodes in the cluster.
+        is_new: no node has stored anything yet.
+        node_ids: the nodes of the cluster in order, with gaps where nodes were removed.
     """
 
     def __init__(self, path: Path, *, nodes: int | None, fresh: bool) -> None:
@@ -53,7 +80,7 @@ class ClusterDirectory:
 
         Raises:
             StartupError: the directory is in use, contains other files, is not writable, or has the
-                data of another number of nodes.
+                data of more nodes.
         """
         self.path = path.absolute()
         with _as_startup_error(self.path):
@@ -63,7 +90,9 @@ class ClusterDirectory:
             with _as_startup_error(self.path):
                 if fresh:
                     self._delete_data()
-                self.nodes = self._decide_nodes(nodes)
+                self.is_new = not any((at / DATA).exists() for _, at in self._node_directories())
+                self._history, self.node_ids = self._begin(nodes) if self.is_new else self._read()
+                self._resize(nodes or self.nodes)
                 self._write_marker()
         except BaseException:
             self.close()
@@ -72,6 +101,40 @@ class ClusterDirectory:
     def close(self) -> None:
         """Release the lock. It stays in force while processes that inherited it run."""
         os.close(self.lock_fd)
+
+    @property
+    def nodes(self) -> int:
+        """The number of nodes in the cluster."""
+        return len(self.node_ids)
+
+    @property
+    def founders(self) -> int:
+        """The number of nodes at the first start."""
+        return self._history.founders
+
+    def unused_ids(self, count: int) -> list[NodeId]:
+        """The ids for the next new nodes."""
+        highest = max(map(number_of, [*self.node_ids, *self._history.removed]))
+        return _ids(highest + count)[highest:]
+
+    def add(self, node_ids: Iterable[NodeId]) -> None:
+        """Count these nodes in. Later starts do so once they have their directories.
+
+        Raises:
+            StartupError: the directory is not writable.
+        """
+        self._save(self._history)
+        self.node_ids += node_ids
+
+    def note_removed(self, node_ids: Iterable[str]) -> None:
+        """Never start these nodes again. Their files stay.
+
+        Raises:
+            StartupError: the directory is not writable.
+        """
+        if removed := set(node_ids).intersection(self.node_ids):
+            self._save(_History(self.founders, self._history.removed | removed))
+            self.node_ids = [node for node in self.node_ids if node not in removed]
 
     @property
     def shared_path(self) -> Path:
@@ -167,29 +230,57 @@ class ClusterDirectory:
 
     def _node_directories(self) -> Iterator[tuple[int, Path]]:
         for entry in self.path.iterdir():
-            if found := re.fullmatch(r"n([1-9][0-9]*)", entry.name):
-                yield int(found.group(1)), entry
+            if re.fullmatch(_NAME, entry.name):
+                yield number_of(entry.name), entry
 
     def _delete_data(self) -> None:
         for _, directory in list(self._node_directories()):
             shutil.rmtree(directory)
         self.shared_path.unlink(missing_ok=True)
 
-    def _decide_nodes(self, nodes: int | None) -> int:
-        before = max((number for number, _ in self._node_directories()), default=0)
-        if nodes is None or not before or nodes == before:
-            return nodes or before or NODES_DEFAULT
-        if any((directory / DATA).exists() for _, directory in self._node_directories()):
-            # With fewer nodes, the missing ones would be down, with their part of the data. An
-            # added node would own keys that it gets only later, and reads until then may miss them.
+    def _highest_number(self) -> int:
+        return max((number for number, _ in self._node_directories()), default=0)
+
+    def _begin(self, nodes: int | None) -> tuple[_History, list[NodeId]]:
+        count = nodes or self._highest_number() or NODES_DEFAULT
+        for number, directory in list(self._node_directories()):
+            if number > count:
+                shutil.rmtree(directory)  # left by a start that ended before it stored anything
+        (self.path / HISTORY).unlink(missing_ok=True)
+        return _History(count), _ids(count)
+
+    def _read(self) -> tuple[_History, list[NodeId]]:
+        highest = self._highest_number()
+        try:
+            history = msgspec.json.decode((self.path / HISTORY).read_bytes(), type=_History)
+        except FileNotFoundError:
+            history = _History(highest)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise StartupError(f"{self.path / HISTORY} is damaged: {error}") from error
+        node_ids = [node for node in _ids(highest) if node not in history.removed]
+        if not node_ids:
+            raise StartupError(f"all nodes of {self.path} were removed; begin anew with --fresh")
+        return history, node_ids
+
+    def _save(self, history: _History) -> None:
+        with _as_startup_error(self.path):
+            text = msgspec.json.encode(history, order="sorted").decode()
+            replace_file(self.path / HISTORY, f"{text}\n")
+        self._history = history
+
+    def _resize(self, nodes: int) -> None:
+        if nodes < self.nodes:
             raise StartupError(
-                f"{self.path} has the data of a cluster of {before}"
-                f" {'node' if before == 1 else 'nodes'}, which cannot run with {nodes};"
-                f" start {before}, use another --data-dir, or delete the data with --fresh"
+                f"{self.path} has {self.nodes} nodes that hold data, so it cannot run with {nodes};"
+                f" start {self.nodes}, then run `dynamo cluster change --leave"
+                f" {','.join(self.node_ids[nodes:])}`, or delete the data with --fresh"
             )
-        for _, directory in list(self._node_directories()):
-            shutil.rmtree(directory)  # left by a start that ended before it stored anything
-        return nodes
+        if nodes > self.nodes:
+            self.add(self.unused_ids(nodes - self.nodes))
+
+
+def _ids(count: int) -> list[NodeId]:
+    return [NodeId(f"n{number}") for number in range(1, count + 1)]
 
 
 @contextmanager

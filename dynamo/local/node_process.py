@@ -33,6 +33,10 @@ _PING_S_MAX: Final = 1.0
 _POLL_S: Final = 0.05
 _LAST_WORDS_BYTES_MAX: Final = 4096
 
+# Nodes make no TLS connections, but aiohttp reads all root certificates when it is imported. That
+# is an eighth of a node's start.
+_ENVIRONMENT: Final = {"SSL_CERT_FILE": os.devnull}
+
 # The addresses to connect to if a node listens on a wildcard.
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -142,6 +146,7 @@ class NodeProcess:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=log_fd,
                 stderr=asyncio.subprocess.STDOUT,
+                env=os.environ | _ENVIRONMENT,
                 pass_fds=(self._lock_fd,),
                 start_new_session=True,  # Ctrl-C on a terminal must reach only the parent
             )
@@ -162,7 +167,7 @@ class NodeProcess:
                 await self._until_answered(client)
         except TimeoutError:
             raise StartupError(
-                f"{self.node_id} does not serve on {self.url} after {timeout_s:g} s;"
+                f"{self.node_id} does not serve on {self.url} after {timeout_s:.3g} s;"
                 f" its log is {self.log_path}"
             ) from None
         self._state = ProcessState.SERVING
@@ -208,13 +213,15 @@ class NodeProcess:
         if self._state is ProcessState.PAUSED:
             self._state = ProcessState.SERVING
 
-    async def restart(self) -> None:
-        """Stop it if it runs, start it, and wait until it serves.
+    async def restart(self, *, wiped: bool = False) -> None:
+        """Stop it if it runs, start it, on an empty disk if `wiped`, and wait until it serves.
 
         Raises:
             StartupError: it does not start.
         """
         await self.stop()
+        if wiped:
+            self.wipe()
         await self.start()
         await self.ready()
 

@@ -374,3 +374,21 @@ async def test_another_program_may_run_in_place_of_a_node(tmp_path: Path) -> Non
         await cluster.start()
     said = f"odd serve --config {settings_path} --stop-on-eof"
     assert str(caught.value) == f"n1 did not start: {said}"
+
+
+async def test_a_removed_founder_does_not_keep_the_others_from_starting_and_growing(tmp_path):
+    base_port = free_base_port(4)
+    async with (
+        LocalCluster(tmp_path, nodes=3, base_port=base_port) as cluster,
+        Client(cluster.urls[1:]) as client,
+    ):
+        await client.bucket("b").put("k", b"kept", w="all")
+        await cluster.nodes[N1].kill()
+        await client.remove(N1, even_if_up=True)
+    async with LocalCluster(tmp_path, base_port=base_port) as cluster:
+        assert list(cluster.nodes) == [N2, N3]
+        [new] = await cluster.add()
+        await cluster.settled()
+        async with Client([new.url]) as client:
+            assert list((await client.placement())["members"]) == ["n2", "n3", "n4"]
+            assert (await client.bucket("b").local("k"))["held"]

@@ -28,6 +28,7 @@ PATHS = {
     Resource.TYPE_PROPERTIES: "/types/multi/props",
     Resource.ADMIN_MEMBERS: "/admin/members",
     Resource.ADMIN_MEMBER: "/admin/members/n3",
+    Resource.ADMIN_PLACEMENT: "/admin/placement",
     Resource.ADMIN_RING: "/admin/ring",
     Resource.ADMIN_LOCATE: "/admin/locate/b/k",
     Resource.ADMIN_LOCAL: "/admin/local/b/k",

@@ -2,15 +2,17 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
-from dynamo.local.cluster_directory import DATA, MARKER, SHARED, ClusterDirectory
+from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED, ClusterDirectory
 from dynamo.storage.disk.directory import DataDirectory
 
 
@@ -50,11 +52,47 @@ def test_a_directory_runs_again_with_as_many_nodes_as_before(tmp_path: Path) -> 
     assert nodes_of(tmp_path) == 3
 
 
-@pytest.mark.parametrize("nodes", [2, 4])
-def test_more_or_fewer_nodes_than_before_are_refused(tmp_path: Path, nodes: int) -> None:
-    made_before(tmp_path, 3)
-    assert "start 3" in refusal(tmp_path, nodes=nodes)
-    assert (tmp_path / "n3" / "kept").exists()
+def opened(path, nodes=None, *, fresh=False):
+    return closing(ClusterDirectory(path, nodes=nodes, fresh=fresh))
+
+
+def test_fewer_nodes_than_before_are_told_how_to_leave(tmp_path):
+    made_before(tmp_path, 5)
+    assert "dynamo cluster change --leave n4,n5" in refusal(tmp_path, nodes=3)
+    assert (tmp_path / "n5" / "kept").exists()
+
+
+def test_a_grown_cluster_remembers_with_how_many_nodes_it_began(tmp_path):
+    made_before(tmp_path, 2)
+    with opened(tmp_path, 4) as directory:
+        assert not directory.is_new
+        for node in directory.node_ids:
+            directory.node_directory(node)
+    with opened(tmp_path) as directory:
+        assert (directory.nodes, directory.founders) == (4, 2)
+
+
+def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_path):
+    made_before(tmp_path, 5)
+    with opened(tmp_path) as directory:
+        directory.note_removed(["n1", "n3", "n5", "started-by-hand"])
+    shutil.rmtree(tmp_path / "n5")
+    assert nodes_of(tmp_path) == 2
+    assert "--leave n4`" in refusal(tmp_path, nodes=1)
+    with opened(tmp_path, 3) as directory:
+        assert directory.node_ids == ["n2", "n4", "n6"]
+    with opened(tmp_path, 2, fresh=True) as directory:
+        assert (directory.node_ids, directory.founders) == (["n1", "n2"], 2)
+    assert not (tmp_path / HISTORY).exists()
+
+
+@pytest.mark.parametrize(
+    "content", [b"", b"[]", b'{"founders": 0}', b'{"founders": 1, "removed": ["\xff", "x"]}']
+)
+def test_a_damaged_history_is_named(tmp_path, content):
+    made_before(tmp_path, 2)
+    (tmp_path / HISTORY).write_bytes(content)
+    assert HISTORY in refusal(tmp_path)
 
 
 def test_a_start_that_stored_nothing_does_not_say_how_many_nodes_there_are(tmp_path: Path) -> None:

@@ -29,6 +29,7 @@ def paths() -> Iterator[tuple[str, Operations]]:
     yield "/admin/members", report("readMembers", "Read the members of the cluster.", "Members")
     yield "/admin/members/{node}", {"delete": _remove_member()}
     yield "/admin/ring", report("readRing", "Read the owner of each partition.", "RingTable")
+    yield "/admin/placement", report("readPlacement", "Read who serves which keys.", "Placement")
     yield "/admin/hints", report("readHints", "Read the hints of the asked node.", "Hints")
     yield "/admin/hints/wait", {"post": _wait_for_hints()}
     yield (

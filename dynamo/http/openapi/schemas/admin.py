@@ -82,6 +82,19 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             ),
         },
     ),
+    "Placement": record(
+        "What a client needs to send each request to a primary of its key.",
+        {
+            "node": of("The asked node.", TEXT),
+            "epoch": of("Rises with each change of the placement.", WHOLE),
+            "replicas": of(
+                "For each partition the nodes that serve it; a bucket uses the first n_val.",
+                array(array(NODE)),
+            ),
+            "moving": of("Partitions that are being copied to other nodes.", WHOLE),
+            "members": table(_HTTP, "The address of each member, by name."),
+        },
+    ),
     "RingTable": record(
         "The owner of each partition.",
         {

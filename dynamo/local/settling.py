@@ -1,0 +1,72 @@
+"""Asks the nodes of a local cluster whether they have found each other and are at rest.
+
+Nodes are asked one after the other, so that the questions take little of the CPU that they need.
+"""
+
+import asyncio
+from collections.abc import Iterable, Set
+from contextlib import suppress
+from typing import Final
+
+from dynamo.client.client import Client
+from dynamo.client.reports import Members, members_of
+from dynamo.core.cluster.routing_table import decode_table
+from dynamo.errors import DynamoError
+from dynamo.local.node_process import NodeProcess
+
+POLL_S: Final = 0.05
+
+_ASK_S_MAX: Final = 3.0
+
+
+def removed_in(reports: Iterable[Members]) -> set[str]:
+    """The nodes that have left or were removed, by any of these reports."""
+    return {one.node for report in reports for one in report.members if one.state == "removed"}
+
+
+async def ask_removed(nodes: Iterable[NodeProcess]) -> set[str]:
+    """The nodes that have left or were removed, as far as those that answer know."""
+    reports = []
+    for node in nodes:
+        with suppress(DynamoError):
+            async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
+                reports.append(await members_of(client))
+    return removed_in(reports)
+
+
+async def until_connected(node: NodeProcess, peers: Set[str]) -> None:
+    """Wait until a node reaches all these peers. The caller sets the deadline."""
+    async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
+        while True:
+            with suppress(DynamoError):
+                report = await members_of(client)
+                if peers <= {one.node for one in report.members if one.opinion == "up"}:
+                    return
+            await asyncio.sleep(POLL_S)
+
+
+async def unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
+    """Why the cluster is not at rest; "" if it is.
+
+    Args:
+        nodes: those to ask. All must know the same placement, in which nothing moves.
+        expected: the nodes that must be members.
+    """
+    epochs = set()
+    for node in nodes:
+        try:
+            async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
+                report, table = await members_of(client), decode_table(await client.placement())
+        except DynamoError as error:
+            return f"{node.node_id} does not answer: {error}"
+        if table.moving:
+            return f"{table.moving} partitions move"
+        if gone := removed_in([report]) & set().union(*table.replicas):
+            return f"the partitions of {min(gone)} have not moved"
+        members = {one.node for one in report.members if one.state == "member"}
+        if missing := {*expected, *table.members} - (members & table.members.keys()):
+            return f"{node.node_id} does not know {min(missing)} as a member"
+        if leaving := [one.node for one in report.members if one.state == "leaving"]:
+            return f"{leaving[0]} is leaving"
+        epochs.add(table.epoch)
+    return "" if len(epochs) == 1 else f"the nodes know the epochs {sorted(epochs)}"

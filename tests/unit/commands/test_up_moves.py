@@ -1,0 +1,42 @@
+"""What `dynamo up` tells of moves."""
+
+from dataclasses import replace
+
+from dynamo.commands.up_moves import PROGRESS_S, MoveLines, Moving, Share, Wait
+
+
+def report(**copies):
+    return Moving(
+        copies=256,
+        copies_moving=sum(max(0, then - now) for now, then in copies.values()),
+        copies_done=0,
+        bytes_left=None,
+        left_s=None,
+        waits=(),
+        nodes=tuple(Share(node=n, copies_now=a, copies_then=b) for n, (a, b) in copies.items()),
+    )
+
+
+BEFORE = report(n1=(256, 256))
+DURING = report(n1=(256, 128), n2=(0, 128))
+AFTER = report(n1=(128, 128), n2=(128, 128))
+
+
+def test_a_move_is_told_once_then_its_progress_from_time_to_time_then_its_end():
+    lines = MoveLines()
+    assert lines.after(BEFORE, 0) == []
+    assert "128 of 256" in lines.after(DURING, 0)[0]
+    further = replace(DURING, copies_done=70, waits=(Wait(node="n1", partitions=58),))
+    assert lines.after(further, PROGRESS_S / 2) == []
+    [progress] = lines.after(further, PROGRESS_S)
+    assert "70 of 128" in progress
+    assert "n1" in progress
+    assert lines.after(further, 100) == []
+    assert len(lines.after(AFTER, 100)) == 1
+    assert lines.after(AFTER, 200) == []
+
+
+def test_the_end_of_a_move_that_no_report_showed_is_told():
+    lines = MoveLines()
+    lines.after(BEFORE, 0)
+    assert len(lines.after(AFTER, 1)) == 1
