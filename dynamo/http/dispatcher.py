@@ -12,6 +12,7 @@ from typing import Final
 
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded
+from dynamo.http.epoch_header import EPOCH, epoch_line
 from dynamo.http.failures import WRITING, failed, reply_to
 from dynamo.http.flow.admission import BEAT_S, Admission
 from dynamo.http.flow.compression import Compressor
@@ -214,6 +215,13 @@ class Dispatcher:
             log.error("a request failed", exc_info=error, extra={"method": method})
             self._failures += 1
         return reply
+
+    def common_lines(self, request: Request) -> str:
+        """The header lines that any answer to this request has."""
+        known = request.headers.get(EPOCH)
+        if known is None:
+            return self.date_lines()
+        return self.date_lines() + epoch_line(known, self._node.ring.epoch, request.raw_path)
 
     def date_lines(self) -> str:
         """The header lines `Date` and `Server`, which all answers of one second share."""

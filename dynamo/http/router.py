@@ -19,7 +19,7 @@ from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.placement import PlacementReport
 from dynamo.http.resources.preflist import Preflist
 from dynamo.http.resources.server_info import ServerInfo
-from dynamo.http.routes import Resource, Target, resolve
+from dynamo.http.routes import Resource, Target, resolve, split_query
 from dynamo.node.node import Node
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
@@ -127,7 +127,7 @@ class Router:
             NotReady: this node has not joined yet.
             DynamoError: the handler failed.
         """
-        path, _, query = request.raw_path.partition("#")[0].partition("?")
+        path, query = split_query(request.raw_path)
         route = resolve(path)
         if route is None:
             return NO_PATH

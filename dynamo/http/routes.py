@@ -89,6 +89,12 @@ _ADMIN: dict[tuple[str, ...], Resource] = {
 }
 
 
+def split_query(raw_path: str) -> tuple[str, str]:
+    """The path and the query of a request, without a fragment."""
+    path, _, query = raw_path.partition("#")[0].partition("?")
+    return path, query
+
+
 def resolve(path: str) -> Route | None:
     """The resource and the names in a path; None if there is no such resource.
 

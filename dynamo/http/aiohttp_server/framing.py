@@ -14,7 +14,9 @@ _FIRST_LINE: Final = re.compile(
     rb"(GET|HEAD|PUT|POST|DELETE) (?:/buckets|/types|/riak)[!-~]* HTTP/1\.1\r\n"
 )
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: ?([0-9]{1,4})\r\n")
-_UNUSUAL: Final = re.compile(rb"transfer-encoding|expect|upgrade|connection:(?! ?keep-alive\r\n)")
+_UNUSUAL: Final = re.compile(
+    rb"transfer-encoding|epoch|expect|upgrade|connection:(?! ?keep-alive\r\n)"
+)
 
 
 def method_of_whole(data: bytes) -> str | None:

@@ -111,7 +111,7 @@ class HttpServer:
         reply, on_sent = await self.dispatcher.answer(
             request, is_admitted=connection.take_admitted()
         )
-        response = Response(request, reply, self.dispatcher.date_lines(), on_sent)
+        response = Response(request, reply, self.dispatcher.common_lines(request), on_sent)
         if connection.has_large_head and connection.is_last:
             response.end_connection()
         return response

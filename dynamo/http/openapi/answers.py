@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, named, reference
 
 Answers = Mapping[str, Json]
@@ -26,6 +27,11 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         "Only stand-ins answered the read, so a missing object may exist. Sent only then.",
         {"type": "string", "const": "0"},
     ),
+    EPOCH: (
+        "The epoch of the node's placement. Sent, with any status, only if a request for an object"
+        " named an older one.",
+        WHOLE,
+    ),
     "Vary": ("Which headers of the request the answer depends on.", TEXT),
     "Location": ("The path of the object that was made.", {"type": "string", "pattern": "^/"}),
     "Content-Encoding": ("As it was stored; or `gzip`, where the client takes it.", TEXT),
@@ -45,7 +51,7 @@ HEADERS: Final[Mapping[str, Json]] = {
 
 RECEIPT: Final = "X-Dynamo-Replicas"
 PRIMARIES: Final = "X-Dynamo-Primaries"
-SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", PRIMARIES, RECEIPT)
+SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", PRIMARIES, RECEIPT, EPOCH)
 VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 
@@ -118,15 +124,17 @@ RESPONSES: Final[Mapping[str, Json]] = {
     "NotFound": answer(
         "No value is there, or no such bucket type; of a deleted key the tombstone is told.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("X-Riak-Deleted", "X-Riak-Vclock", PRIMARIES, RECEIPT),
+        ("X-Riak-Deleted", "X-Riak-Vclock", PRIMARIES, RECEIPT, EPOCH),
     ),
     "NotAcceptable": answer("`Accept` admits none of the formats.", PAGE_BODY),
     "BodyTooSlow": answer("The body did not arrive in time.", TEXT_BODY),
     "NotUnmodified": answer(
-        "The object is not what `X-Riak-If-Not-Modified` says.", PAGE_BODY, (PRIMARIES, RECEIPT)
+        "The object is not what `X-Riak-If-Not-Modified` says.",
+        PAGE_BODY,
+        (PRIMARIES, RECEIPT, EPOCH),
     ),
     "ConditionFailed": answer(
-        "A condition of the request does not hold.", PAGE_BODY, (PRIMARIES, RECEIPT)
+        "A condition of the request does not hold.", PAGE_BODY, (PRIMARIES, RECEIPT, EPOCH)
     ),
     "TooLarge": answer("The body is too large, or the object with its metadata.", TEXT_BODY),
     "NotUnderstood": answer(
@@ -136,13 +144,13 @@ RESPONSES: Final[Mapping[str, Json]] = {
         "Too few replicas answered, the time ran out, too much is at work, or the node has not"
         " joined yet.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("Retry-After", RECEIPT),
+        ("Retry-After", RECEIPT, EPOCH),
     ),
     "WriteUnavailable": answer(
         "Too few replicas hold the write, the time ran out, or too much is at work; the headers"
         " say how far it came.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT),
+        ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),
 }
 """Answers that many operations have, by name."""

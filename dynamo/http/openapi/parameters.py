@@ -9,6 +9,7 @@ from typing import Final
 
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
+from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS, SYNC_WORDS
 from dynamo.http.resources.admin import (
@@ -132,6 +133,11 @@ _HEADERS: Final = (
         IF_NOT_MODIFIED,
         "Store only if the object is there and its context is this one.",
         BASE64,
+    ),
+    _header(
+        EPOCH,
+        "The epoch of the placement that the client knows; anything but a whole number is ignored.",
+        {"type": "string", "examples": ["0"]},
     ),
     _header("If-None-Match", "Go on only if none of these tags is there.", _TAGS),
     _header("If-Match", "Go on only if one of these tags is there.", _TAGS),

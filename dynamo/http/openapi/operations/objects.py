@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ANY,
     JSON,
@@ -44,13 +45,13 @@ _READ: Final[Answers] = {
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
     "300": _SEVERAL,
-    "304": answer("The client has it already.", None, ("ETag", "Vary", PRIMARIES, RECEIPT)),
+    "304": answer("The client has it already.", None, ("ETag", "Vary", PRIMARIES, RECEIPT, EPOCH)),
     "404": shared("NotFound"),
     "412": shared("ConditionFailed"),
 }
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer("A tombstone is stored.", None, ("Vary", RECEIPT)),
+    "204": answer("A tombstone is stored.", None, ("Vary", RECEIPT, EPOCH)),
     "400": shared("BadDelete"),
     "404": shared("NotFound"),
     "412": shared("ConditionFailed"),
@@ -87,6 +88,7 @@ def at_key(style: str) -> Operations:
             *ANY_OBJECT,
             "vtag",
             *CONDITIONS,
+            EPOCH,
             "If-Modified-Since",
             "Range",
             "Accept-Charset",
@@ -99,6 +101,7 @@ def at_key(style: str) -> Operations:
             *in_path,
             *_STORING,
             *CONDITIONS,
+            EPOCH,
             IF_NOT_MODIFIED,
             body=_VALUE,
         ),
@@ -110,6 +113,7 @@ def at_key(style: str) -> Operations:
             *in_path,
             *_STORING,
             *CONDITIONS,
+            EPOCH,
             body=_VALUE,
         ),
         "delete": operation(
@@ -124,6 +128,7 @@ def at_key(style: str) -> Operations:
             *ANY_OBJECT,
             VCLOCK,
             *CONDITIONS,
+            EPOCH,
         ),
     }
 
