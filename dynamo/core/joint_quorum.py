@@ -13,7 +13,7 @@ of s nodes needs the same share of them, R * s / N rounded up. Since R + W > N, 
 still have a node in common.
 """
 
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import replace
 
 from dynamo.core.ids import NodeId
@@ -41,6 +41,10 @@ class JointWriteTally(WriteTally):
 
     def _of(self, place: str) -> Iterator[WriteTally]:
         return (tally for nodes, tally in self._parts if place in nodes)
+
+    def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
+        for node, stands_in_for in slots:
+            self.asked(primary=stands_in_for is None, place=stands_in_for or node)
 
     def asked(self, *, primary: bool, place: str = "") -> None:
         super().asked(primary=primary)
@@ -75,9 +79,10 @@ class JointReadTally(ReadTally):
 
     New replicas are still copying. That they hold nothing says nothing about the key, but it
     counts as an answer. So only the old set decides whether "not found" counts (`notfound_ok`).
+    It never decides alone that the key is nowhere: the new set may have taken writes by itself.
     """
 
-    __slots__ = ("_old", "_parts")
+    __slots__ = ("_is_found", "_old", "_parts")
 
     def __init__(self, quorum: ReadQuorum, sets: Sets) -> None:
         answers = replace(quorum, notfound_ok=True, basic_quorum=False)
@@ -87,9 +92,14 @@ class JointReadTally(ReadTally):
             for i, nodes in enumerate(sets)
         ]
         self._old = self._parts[0][1]
+        self._is_found = False
 
     def _of(self, place: str) -> Iterator[ReadTally]:
         return (tally for nodes, tally in self._parts if place in nodes)
+
+    def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
+        for node, stands_in_for in slots:
+            self.asked(primary=stands_in_for is None, place=stands_in_for or node)
 
     def asked(self, *, primary: bool, place: str = "") -> None:
         super().asked(primary=primary)
@@ -98,6 +108,7 @@ class JointReadTally(ReadTally):
 
     def found(self, *, primary: bool, place: str = "") -> None:
         super().found(primary=primary)
+        self._is_found = True
         for tally in self._of(place):
             tally.found(primary=primary)
 
@@ -119,17 +130,23 @@ class JointReadTally(ReadTally):
     @property
     def verdict(self) -> Verdict:
         """Met if every set has its quorum, lost if one cannot have it any more."""
-        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts)])
+        others = self._others()
+        if others is Verdict.PENDING and self._old.may_be_not_found:
+            return others
+        return _joined([self._old.verdict, others])
+
+    def _others(self) -> Verdict:
+        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts[1:])])
 
     @property
     def only_not_found(self) -> bool:
-        """Whether no old replica failed and none holds the key."""
-        return self._old.only_not_found
+        """Whether `may_be_not_found`, and no node holds the key."""
+        return self.may_be_not_found and not self._is_found
 
     @property
     def may_be_not_found(self) -> bool:
-        """Whether no old replica failed and at least one lacks the key."""
-        return self._old.may_be_not_found
+        """Whether no old replica failed, one lacks the key, and the new set has its quorum."""
+        return self._old.may_be_not_found and self._others() is Verdict.MET
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
         """What the set lacks that decides."""

@@ -9,6 +9,7 @@ counts as one depends on the request.
 """
 
 import enum
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -122,6 +123,13 @@ class _Tally:
         self._waiting += 1
         if primary:
             self._waiting_primary += 1
+
+    def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
+        """These nodes were asked; each with the primary that it stands in for, or None."""
+        for _, stands_in_for in slots:
+            self._waiting += 1
+            if stands_in_for is None:
+                self._waiting_primary += 1
 
     def _answered(self, *, primary: bool) -> None:
         self._waiting -= 1
@@ -267,7 +275,7 @@ class ReadTally(_Tally):
             return Verdict.LOST
         best = self._good + self._empty_stand_ins + self._waiting
         best_primary = self._good_primary + self._waiting_primary
-        if self.only_not_found and self._waiting and not quorum.basic_quorum:
+        if self._not_found and self.only_not_found and self._waiting and not quorum.basic_quorum:
             # Wait for the last answer: it tells a key that is nowhere from one on too few nodes.
             best += self._not_found
             best_primary += self._not_found_primary

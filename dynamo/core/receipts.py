@@ -52,6 +52,7 @@ class ReplicaAnswer:
         version: tag of the version it holds; reads only.
         reason: why it failed.
         took_ms: time until its answer; None if there is none yet.
+        asked_ms: time until it was asked.
     """
 
     node: NodeId
@@ -60,6 +61,7 @@ class ReplicaAnswer:
     version: str = ""
     reason: str = ""
     took_ms: float | None = None
+    asked_ms: float | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +156,7 @@ def _answer_json(answer: ReplicaAnswer) -> dict[str, object]:
         "answer": answer.outcome.value,
         "version": answer.version or None,
         "reason": answer.reason[:REASON_CHARS_MAX] or None,
+        "asked_ms": answer.asked_ms,
         "ms": answer.took_ms,
     }
     return {name: value for name, value in shown.items() if value is not None}
@@ -211,6 +214,7 @@ def _answer(fields: dict[str, object]) -> ReplicaAnswer:
         version=_text(fields.get("version"), _VERSION_CHARS_MAX),
         reason=_text(fields.get("reason"), REASON_CHARS_MAX),
         took_ms=_ms(fields.get("ms")),
+        asked_ms=_ms(fields.get("asked_ms")),
     )
 
 

@@ -10,6 +10,7 @@ from dynamo.errors import (
     Corrupted,
     DynamoError,
     Overloaded,
+    PlacementAhead,
     PlacementPassed,
     ProtocolError,
     StorageError,
@@ -138,6 +139,13 @@ def is_passed(reply: Reply | DynamoError) -> bool:
     if isinstance(reply, Failed):
         return reply.code == FailureCode.PLACEMENT_PASSED
     return isinstance(reply, PlacementPassed)
+
+
+def is_ahead(reply: Reply | DynamoError) -> bool:
+    """Whether a node refused because it does not know the placement of the request."""
+    if isinstance(reply, Failed):
+        return reply.code == FailureCode.PLACEMENT_AHEAD
+    return isinstance(reply, PlacementAhead)
 
 
 def is_overloaded(reply: Reply | DynamoError) -> bool:

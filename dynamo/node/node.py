@@ -56,6 +56,7 @@ from dynamo.node.placement.steering import Steering
 from dynamo.node.placement.voting import Voting
 from dynamo.node.repair.divergence import Divergence
 from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.version_generator import VersionGenerator
 from dynamo.node.requests.whole_contexts import WholeContexts
@@ -242,6 +243,7 @@ class Node:
             self.wall_ms,
             partitions=self.cluster.partitions,
             refill=self.stores.refill,
+            check_epoch=lambda request: self._epochs.check(request),
         )
 
     def _make_links(self, wire: Wire, frame_bytes_max: int) -> Links:
@@ -353,21 +355,25 @@ class Node:
         )
 
     def _make_coordinator(self) -> Coordinator:
+        env = Environment(
+            me=self.view.me,
+            send=self._send,
+            counters=self.stats.counters,
+            stopwatch_s=self.stopwatch_s,
+            replica_timeout_s=self.config.replica_timeout_s,
+            stragglers_s_max=self.cluster.stragglers_s_max,
+            read_repair=self.config.read_repair,
+        )
         return Coordinator(
+            env,
             self.view,
             self._versions,
             self.replica,
             WholeContexts(self.view.me, self.stores.known, self._send),
             self._epochs,
-            self._send,
             self.stats,
             self.maintenance.pacer,
-            self._loop.time,
-            self.stopwatch_s,
             self.wall_ms,
-            replica_timeout_s=self.config.replica_timeout_s,
-            read_repair=self.config.read_repair,
-            stragglers_s_max=self.cluster.stragglers_s_max,
             state_bytes_max=self.config.siblings_bytes_max,
         )
 
@@ -538,7 +544,7 @@ class Node:
 
     async def _forwarded(self, request: ForwardPut, deadline_s: float, respond: Respond) -> None:
         try:
-            respond(await self.coordinator.forwarded(request, deadline_s))
+            respond(await self.coordinator.writer.forwarded(request, deadline_s))
         except DynamoError as error:
             respond(to_failed(error))
         except Exception:

@@ -32,6 +32,7 @@ from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.version_generator import VersionGenerator
 from dynamo.node.requests.whole_contexts import WholeContexts
+from dynamo.node.requests.writer import Writer
 from dynamo.node.stores import Stores
 from dynamo.node.tombstones.collector import Tombstones
 from dynamo.node.transfer import Transfer
@@ -108,7 +109,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
         return route
 
     def wrong_stand_ins(right: Wrong) -> Wrong:
-        def stand_ins(it: Coordinator, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
+        def stand_ins(it: Writer, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
             found: list[NodeId] = right(it, key, replace(quorum, sloppy=True))
             return found
 
@@ -116,7 +117,7 @@ def counts_stand_ins_in_strict_mode() -> Iterator[None]:
 
     with (
         replaced(ClusterView, "route", wrong_route),
-        replaced(Coordinator, "_stand_ins", wrong_stand_ins),
+        replaced(Writer, "_stand_ins", wrong_stand_ins),
     ):
         yield
 

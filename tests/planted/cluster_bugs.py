@@ -22,6 +22,7 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.forwarding import Written
 from dynamo.node.requests.replica import Replica
+from dynamo.node.requests.writer import Writer
 from dynamo.node.requests.writes import Write
 from dynamo.rpc.messages import MISSING, Done, Held
 from dynamo.storage import objects
@@ -56,7 +57,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
 
     def wrong(right: Wrong) -> Wrong:
         def on_reply(write: Write, node: str, reply: object) -> None:
-            if node == write._me and type(reply) is Done:
+            if node == write._env.me and type(reply) is Done:
                 write._tally.asked(primary=False)
                 write._tally.stored(primary=False)
             right(write, node, reply)
@@ -89,7 +90,7 @@ def drops_every_500th_write() -> Iterator[None]:
     count = 0
 
     def wrong(right: Wrong) -> Wrong:
-        async def coordinate(it: Coordinator, put: Any, slots: Any) -> Written:
+        async def coordinate(it: Writer, put: Any, slots: Any) -> Written:
             nonlocal count
             count += 1
             if count % EVERY:
@@ -100,7 +101,7 @@ def drops_every_500th_write() -> Iterator[None]:
 
         return coordinate
 
-    with replaced(Coordinator, "_coordinate", wrong):
+    with replaced(Writer, "_coordinate", wrong):
         yield
 
 

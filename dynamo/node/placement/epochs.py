@@ -11,23 +11,27 @@ The asked node compares it with its own:
 
 A placement is used only when it is on disk, so that a restart forgets no refusal. The sender does
 both kinds of catching up on the connection that it dialled, because the other direction may be cut.
+
+A write is checked again when it is on disk. One that was accepted while a placement was being
+stored reaches the disk after it, so a comparison of the new epoch may have missed it.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
-from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.cluster.placement import NAME, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.errors import CodecError, DynamoError, Overloaded, PlacementAhead, PlacementPassed
-from dynamo.node.calls import DONE, OnReply
+from dynamo.node.calls import DONE, OnReply, Respond, is_ahead, is_passed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_memory import FactMemory
 from dynamo.node.part import Asked, Handlers, Part, answered_by
-from dynamo.rpc.failures import FailureCode
+from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import (
     ANY_EPOCH,
     AskVote,
@@ -55,6 +59,16 @@ _T = TypeVar("_T")
 LEARN_S_MAX = 2.0
 """Time limit for telling or reading a placement, which includes a commit."""
 
+LESSONS_MAX = 3
+"""How often a node is told the placement for one request. Once is too few if the request joins
+others that wait for an older placement to be told."""
+
+BEHIND_REQUESTS_MAX = 8192
+"""Requests that wait for one node to learn. Further ones fail at once."""
+
+READINGS_MAX = 3
+"""Nodes whose placement is read at the same time, so that a silent one delays nothing."""
+
 _OF_KEY = ReplicaPut | ReplicaGet | ReplicaPutPart | ReplicaGetPart | ForwardPut
 _OF_ALL = ReadTrees | ListTreeKeys | AskVote
 
@@ -71,9 +85,12 @@ class Epochs(Part):
         """Send nothing yet. `memory` tells which placement is on disk."""
         self._view = view
         self._peers = peers
-        self._is_reading = False
+        self._clock_s = asyncio.get_running_loop().time
+        self._reading: set[NodeId] = set()
         self._behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
-        self._waiting: list[tuple[int, Callable[[], object]]] = []
+        # Who waits for which epoch to be on disk: peers that told it, and requests of this node.
+        self._teachers: dict[NodeId, tuple[int, Respond]] = {}
+        self._waiting: dict[asyncio.Future[None], int] = {}
         memory.on_stored.append(self.stored)
         view.on_placement.append(self._on_placement)
 
@@ -97,12 +114,12 @@ class Epochs(Part):
         if epoch > ring.epoch:
             raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
         if isinstance(request, _OF_KEY):
-            is_passed = ring.changed(ring.partition_of(request.key)) > epoch
+            has_changed = ring.changed(ring.partition_of(request.key)) > epoch
         elif isinstance(request, ListKeys):
-            is_passed = ring.changed(request.partition % ring.partitions) > epoch
+            has_changed = ring.changed(request.partition % ring.partitions) > epoch
         else:
-            is_passed = isinstance(request, _OF_ALL)
-        if is_passed:
+            has_changed = isinstance(request, _OF_ALL)
+        if has_changed:
             raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
 
     def _learn(self, request: LearnPlacement, asked: Asked) -> None:
@@ -110,7 +127,11 @@ class Epochs(Part):
         if fact.name[:1] != PLACEMENT:
             raise CodecError("not a placement")
         self._view.learn(fact)
-        self._when(decode_placement(fact).epoch, lambda: asked.respond(DONE))
+        if asked.node in self._teachers:  # it tells one at a time, so it has given that one up
+            epoch, respond = self._teachers.pop(asked.node)
+            respond(to_failed(PlacementAhead(f"epoch {epoch} is not on the disk yet")))
+        self._teachers[asked.node] = decode_placement(fact).epoch, asked.respond
+        self._on_placement()
 
     def _read(self, _request: ReadPlacement) -> PlacementHeld:
         placement = self._view.ring.placement
@@ -124,84 +145,103 @@ class Epochs(Part):
             self._view.placement_is_stored(decode_placement(fact))
 
     def _on_placement(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for epoch, use in waiting:
-            self._when(epoch, use)
-
-    def _when(self, epoch: int, use: Callable[[], object]) -> None:
-        """Call `use` as soon as this node uses this epoch or a later one."""
-        if self._view.ring.epoch >= epoch:
-            use()
-        else:
-            self._waiting.append((epoch, use))
+        in_use = self._view.ring.epoch
+        for node, (epoch, respond) in list(self._teachers.items()):
+            if epoch <= in_use:
+                del self._teachers[node]
+                respond(DONE)
+        for changed, epoch in self._waiting.items():
+            if epoch <= in_use:
+                _settle(changed, None)
 
     async def after(self, epoch: int, until_s: float) -> bool:
-        """Wait until this node uses a later epoch. Returns whether it does in time."""
-        changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waits = (epoch + 1, partial(_settle, changed, None))
-        if self._view.ring.epoch > epoch:
-            return True
-        self._waiting.append(waits)
-        try:
-            async with asyncio.timeout_at(until_s):
-                await changed
-        except TimeoutError:
-            return False
-        finally:
-            if waits in self._waiting:
-                self._waiting.remove(waits)
-        return True
+        """Wait until this node uses a later epoch. Returns whether it does in time.
+
+        Each refusal starts one attempt to read the placement. To try again, repeat the request.
+        """
+        if self._view.ring.epoch <= epoch:
+            changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting[changed] = epoch + 1
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(until_s):
+                        await changed
+            finally:
+                del self._waiting[changed]
+        return self._view.ring.epoch > epoch
 
     # -- requests to others ----------------------------------------------------------------------
 
     def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
-        """Send a request. If the node is behind, it is told the placement, and asked again."""
-        if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
-            self._peers.send(node, request, timeout_s, on_reply)
-            return
-        until_s = asyncio.get_running_loop().time() + timeout_s
+        """Send a request. If the node is behind, it is told the placement, and asked again.
 
-        def received(node: NodeId, reply: Reply | DynamoError) -> None:
-            if type(reply) is Failed:
-                if reply.code == FailureCode.PLACEMENT_AHEAD:
-                    self._teach(node, told)
-                    return
-                if reply.code == FailureCode.PLACEMENT_PASSED:
-                    self._catch_up(node)
-            on_reply(node, reply)
+        If it does not learn, `on_reply` gets `PlacementAhead`, up to `LEARN_S_MAX` late.
+        """
+        if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
+            until_s = self._clock_s() + timeout_s
+            on_reply = partial(self._received, request, until_s, LESSONS_MAX, on_reply)
+        self._peers.send(node, request, timeout_s, on_reply)
 
-        def told(error: DynamoError | None) -> None:
-            remaining_s = until_s - asyncio.get_running_loop().time()
-            if error is None and remaining_s > 0:
-                self._peers.send(node, request, remaining_s, on_reply)
-            else:
-                on_reply(node, error or PlacementAhead(f"{node} did not learn the placement"))
+    def _received(
+        self,
+        request: Request,
+        until_s: float,
+        lessons: int,
+        on_reply: OnReply,
+        node: NodeId,
+        reply: Reply | DynamoError,
+    ) -> None:
+        if type(reply) is Failed:
+            if is_ahead(reply) and lessons:
+                again = partial(self._received, request, until_s, lessons - 1, on_reply)
+                self._teach(node, partial(self._send_again, node, request, until_s, again))
+                return
+            if is_passed(reply):
+                self._catch_up(node, request)
+        on_reply(node, reply)
 
-        self._peers.send(node, request, timeout_s, received)
+    def _send_again(
+        self,
+        node: NodeId,
+        request: Request,
+        until_s: float,
+        on_reply: OnReply,
+        error: DynamoError | None,
+    ) -> None:
+        remaining_s = until_s - self._clock_s()
+        if error is None and remaining_s > 0:
+            self._peers.send(node, request, remaining_s, on_reply)
+        else:
+            on_reply(node, error or PlacementAhead(f"{node} learnt the placement too late"))
 
     async def call(self, node: NodeId, request: Request, timeout_s: float) -> Reply:
-        """The same, and wait for the answer, which may be `Failed`. Waits for a dial in progress.
+        """Like `send`, and wait for the answer, which may be `Failed`, and for a dial in progress.
 
         Raises:
+            PlacementAhead: the node did not learn the placement in time.
             DynamoError: there was no answer.
         """
-        until_s = asyncio.get_running_loop().time() + timeout_s
-        reply = await self._peers.call(node, request, timeout_s)
-        if isinstance(reply, Failed) and reply.code == FailureCode.PLACEMENT_PASSED:
-            self._catch_up(node)
-        if not isinstance(reply, Failed) or reply.code != FailureCode.PLACEMENT_AHEAD:
-            return reply
-        taught: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
-        self._teach(node, partial(_settle, taught))
-        if error := await taught:
-            raise error
-        remaining_s = max(until_s - asyncio.get_running_loop().time(), 0.0)
-        return await self._peers.call(node, request, remaining_s)
+        until_s = self._clock_s() + timeout_s
+        for _ in range(LESSONS_MAX + 1):
+            reply = await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
+            if is_passed(reply):
+                self._catch_up(node, request)
+            if not is_ahead(reply):
+                return reply
+            taught: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
+            self._teach(node, partial(_settle, taught))
+            await asyncio.wait([taught], timeout=until_s - self._clock_s())
+            if not taught.done() or taught.result() is not None:
+                break
+        raise PlacementAhead(f"{node} did not learn the placement")
 
     def _teach(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
         """Tell a node this one's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
+        if len(self._behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
+            told(PlacementAhead(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
+            return
         if node in self._behind:
             self._behind[node].append(told)
             return
@@ -215,14 +255,17 @@ class Epochs(Part):
         request = LearnPlacement(encode_fact(placement.to_fact()))
         self._peers.send(node, request, LEARN_S_MAX, learnt)
 
-    def _catch_up(self, node: NodeId) -> None:
-        """Read the placement of a node that knows a newer one."""
-        if self._is_reading:
+    def _catch_up(self, node: NodeId, refused: Request) -> None:
+        """Read the placement of a node that knows a newer one, unless one has arrived since."""
+        known = self._view.facts.get(NAME)
+        if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
             return
-        self._is_reading = True
+        if node in self._reading or len(self._reading) >= READINGS_MAX:
+            return
+        self._reading.add(node)
 
         def read(node: NodeId, reply: Reply | DynamoError) -> None:
-            self._is_reading = False
+            self._reading.discard(node)
             if not isinstance(reply, PlacementHeld) or not reply.fact:
                 return
             try:

@@ -1,17 +1,20 @@
 """A write of a client, and the message that forwards it to another coordinator."""
 
-from typing import NamedTuple
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from dynamo.core.codec import decode_context, decode_value, encode_context
 from dynamo.core.ids import decode_key
 from dynamo.core.quorum import N_MAX, Conflicts, WriteQuorum
+from dynamo.core.receipts import Account
 from dynamo.core.siblings import Context
 from dynamo.errors import ProtocolError
 from dynamo.node.requests.tracing import Trace
 from dynamo.rpc.messages import ForwardPut
 
 
-class ClientWrite(NamedTuple):
+@dataclass(slots=True)
+class ClientWrite:
     """One write of a client.
 
     Attributes:
@@ -23,6 +26,7 @@ class ClientWrite(NamedTuple):
         deadline_s: by the loop's clock.
         return_state: whether the client wants the state after the write.
         trace: the record for the receipt; None if the client wants none.
+        account: tells what became of the last attempt; None before the first.
     """
 
     key: bytes
@@ -33,6 +37,7 @@ class ClientWrite(NamedTuple):
     deadline_s: float
     return_state: bool = False
     trace: Trace | None = None
+    account: Callable[[], Account] | None = None
 
     def message(self, epoch: int) -> ForwardPut:
         """The message that forwards the write; `epoch` is that of the sender's placement."""

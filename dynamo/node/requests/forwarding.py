@@ -10,6 +10,7 @@ from typing import NamedTuple
 from dynamo.core.codec import decode_siblings, decode_value
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
+from dynamo.core.receipts import Account
 from dynamo.core.siblings import Siblings
 from dynamo.errors import (
     CodecError,
@@ -113,6 +114,7 @@ class Forwarding:
         remaining_s = put.deadline_s - self._clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
+        put.account = lambda: Account(coordinator=node, forwarded_by=self._me)
         trace = put.trace
         if trace is not None:
             trace.forwarded(node, self._me)

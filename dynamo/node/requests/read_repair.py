@@ -7,33 +7,27 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send
+from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Notes
-from dynamo.node.stats import Counters
 from dynamo.rpc.messages import MISSING, ReplicaPut, Reply
 
 
 def repair_primaries(
+    env: Environment,
     key: bytes,
     known: Siblings,
     slots: Sequence[Slot],
     clocks: Mapping[NodeId, bytes],
-    *,
-    send: Send,
-    timeout_s: float,
-    counters: Counters,
     notes: Notes | None,
 ) -> None:
     """Send the merged state of a key to each primary that answered with another one.
 
     Args:
+        env: the node that coordinates.
         key: encoded key.
         known: the merged state of all nodes that answered.
         slots: the nodes that were asked.
         clocks: the encoded clock of what each of them holds; `MISSING` for nothing.
-        send: sends a request to a node.
-        timeout_s: a repair that takes longer has failed.
-        counters: count repairs.
         notes: the record for the receipt, if the client wants one.
     """
     state = encode_siblings(known)
@@ -43,14 +37,14 @@ def repair_primaries(
         held = clocks.get(node, clock)
         if stands_in_for is not None or held == clock:
             continue
-        counters.read_repairs += 1
+        env.counters.read_repairs += 1
         if held == MISSING:
-            counters.read_repairs_missing += 1
+            env.counters.read_repairs_missing += 1
         else:
-            counters.read_repairs_behind += 1
+            env.counters.read_repairs_behind += 1
         if notes is not None:
             notes.repairs(node, clock)
-        send(node, request, timeout_s, _ignore if notes is None else notes.repaired)
+        env.send(node, request, env.replica_timeout_s, _ignore if notes is None else notes.repaired)
 
 
 def _ignore(_node: NodeId, _reply: Reply | DynamoError) -> None:

@@ -2,12 +2,13 @@
 
 Only requests that ask for a receipt are traced, and they are coordinated like all others. After the
 answer is known, `whole` waits for the remaining replicas, so that the receipt includes slow ones.
+Other requests keep only their replies, from which `untraced_account` tells less.
 """
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
 from dynamo.core.ids import NodeId
@@ -48,6 +49,13 @@ class Trace:
         self._forwarded_write = None
         self._write = Notes(self, me, self._clock_s)
         return self._write
+
+    def read_is_answered(self, clock: bytes, *, is_met: bool) -> None:
+        """The read returns the state with this clock; "not found" needs no quorum."""
+        assert self._read is not None, "begin_read comes first"
+        self._read.of_version(clock)
+        if is_met:
+            self._read.met()
 
     def write_is_met(self) -> None:
         """The quorum of the write is met."""
@@ -118,9 +126,10 @@ class Trace:
 class _Note:
     """One request to one node, and its result."""
 
-    __slots__ = ("node", "outcome", "reason", "stands_in_for", "took_s", "version")
+    __slots__ = ("asked_s", "node", "outcome", "reason", "stands_in_for", "took_s", "version")
 
-    def __init__(self, node: NodeId, stands_in_for: NodeId | None) -> None:
+    def __init__(self, node: NodeId, stands_in_for: NodeId | None, asked_s: float) -> None:
+        self.asked_s = asked_s
         self.node = node
         self.stands_in_for = stands_in_for
         self.outcome = Outcome.NO_ANSWER
@@ -136,6 +145,7 @@ class _Note:
             version=self.version,
             reason=self.reason[:REASON_CHARS_MAX],
             took_ms=None if self.took_s is None else _ms(self.took_s),
+            asked_ms=_ms(self.asked_s),
         )
 
 
@@ -239,7 +249,7 @@ class Notes:
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _Note:
         self._trace.asked()
-        return _Note(node, stands_in_for)
+        return _Note(node, stands_in_for, self._clock_s() - self._began_s)
 
     def _conclude(self, note: _Note, reply: Reply | DynamoError) -> None:
         if type(reply) is Done:
@@ -255,6 +265,35 @@ class Notes:
         note.outcome = outcome
         note.took_s = self._clock_s() - self._began_s
         self._trace.answered()
+
+
+Replies = dict[NodeId, tuple[bytes | Reply | DynamoError, float]]
+"""By node, the clock that it holds or else its reply, and when this came by the stopwatch."""
+
+
+def untraced_account(
+    me: NodeId,
+    began_s: float,
+    slots: Iterable[tuple[NodeId, NodeId | None]],
+    asked_s: Mapping[NodeId, float],
+    replies: Replies,
+) -> Account:
+    """What is known of a request without a trace. `asked_s` has the nodes that were asked later."""
+    answers = []
+    for node, stands_in_for in slots:
+        note = _Note(node, stands_in_for, asked_s.get(node, began_s) - began_s)
+        if node in replies:
+            reply, came_s = replies[node]
+            note.took_s = came_s - began_s
+            if isinstance(reply, bytes):
+                note.outcome = Outcome.FOUND if reply else Outcome.MISSING
+                note.version = version_tag(reply)
+            elif type(reply) is Done:
+                note.outcome = Outcome.STORED
+            else:
+                note.outcome, note.reason = _failure(reply)
+        answers.append(note.answer())
+    return Account(coordinator=me, replicas=tuple(answers))
 
 
 def _failure(reply: Reply | DynamoError) -> tuple[Outcome, str]:

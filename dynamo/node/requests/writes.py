@@ -11,7 +11,8 @@ never counts towards W.
 An overloaded primary is not replaced. A stand-in would have to store the write and later hand it
 over, which is additional work while there is too much already. The coordinator keeps the hint, as
 its disk has the state anyway. The price is that this replica is missing from W, so clients get an
-error about the overload.
+error about the overload. Nor is a primary replaced that refuses because of the epoch: reads reach
+it, so they would not ask its stand-in.
 
 If this node is a stand-in itself and has no room for the hint, the next stand-in takes its place
 before anything is sent. If there is none and the other nodes are too few, the write is refused.
@@ -25,6 +26,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.joint_quorum import write_tally
 from dynamo.core.quorum import Verdict, WriteQuorum, WriteTally
+from dynamo.core.receipts import Account
 from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
@@ -34,9 +36,9 @@ from dynamo.errors import (
     RequestError,
     StorageError,
 )
-from dynamo.node.calls import Send, is_overloaded, is_passed
-from dynamo.node.requests.tracing import Notes
-from dynamo.node.stats import Counters
+from dynamo.node.calls import is_ahead, is_overloaded, is_passed
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.tracing import Notes, Replies, untraced_account
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.messages import Done, Failed, ReplicaPut, Reply
 
@@ -54,58 +56,28 @@ class Write:
             `PlacementPassed` the same state has to be sent anew.
     """
 
-    __slots__ = (
-        "_bad_request",
-        "_check_room",
-        "_counters",
-        "_epoch",
-        "_is_definite",
-        "_is_passed",
-        "_key",
-        "_me",
-        "_notes",
-        "_primaries",
-        "_quorum",
-        "_replaces_until_s",
-        "_replica_timeout_s",
-        "_send",
-        "_stand_ins",
-        "_stand_ins_left",
-        "_state",
-        "_tally",
-        "_waiting",
-        "done",
-    )
-
     def __init__(
         self,
+        env: Environment,
         key: bytes,
         route: Route,
         quorum: WriteQuorum,
-        *,
-        me: NodeId,
-        send: Send,
-        stand_ins: Callable[[], list[NodeId]],
+        stand_ins: Callable[[bytes, WriteQuorum], list[NodeId]],
         check_room: CheckRoom,
-        replica_timeout_s: float,
         replaces_until_s: float,
-        counters: Counters,
         notes: Notes | None = None,
     ) -> None:
         """Send nothing yet.
 
         Args:
+            env: the node that coordinates; it keeps the hints that no other node takes.
             key: encoded key.
             route: the nodes to ask first.
             quorum: the acknowledgements that are needed.
-            me: the coordinator; it keeps the hints that no other node takes.
-            send: sends a request to a node.
             stand_ins: returns the stand-ins that can be asked now, in order of preference.
-            check_room: checks whether `me` can keep a hint.
-            replica_timeout_s: a node that does not answer in this time is replaced.
+            check_room: checks whether this node can keep a hint.
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and forgotten since.
-            counters: count replaced nodes.
             notes: the record for the receipt, if the client wants one.
 
         Raises:
@@ -113,15 +85,15 @@ class Write:
         """
         self._key = key
         self._quorum = quorum
-        self._me = me
-        self._send = send
+        self._env = env
         self._primaries = route.preference.primaries
         self._stand_ins = stand_ins
         self._check_room = check_room
         self._stand_ins_left: list[NodeId] | None = None
-        self._replica_timeout_s = replica_timeout_s
         self._replaces_until_s = replaces_until_s
-        self._counters = counters
+        self._began_s = env.stopwatch_s()
+        self._asked_s: dict[NodeId, float] = {}
+        self._replies: Replies = {}
         self._notes = notes
         self._state = b""
         # Whether certainly no node that failed has stored the write, and no hint was kept.
@@ -129,14 +101,12 @@ class Write:
         self._bad_request: BadRequest | None = None
         self._is_passed = False
         self._epoch = route.epoch
-        self._waiting: dict[NodeId, NodeId | None] = {}
+        self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
         self._tally = tally = write_tally(quorum, route.preference.sets)
-        for node, stands_in_for in route.slots:
-            self._waiting[node] = stands_in_for
-            tally.asked(primary=stands_in_for is None, place=stands_in_for or node)
+        tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
             raise too_few_nodes(tally)
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.done: asyncio.Future[None] = self._env.loop.create_future()
 
     @property
     def acks(self) -> int:
@@ -149,7 +119,7 @@ class Write:
         Raises:
             QuorumError: there is no other stand-in, and the other nodes are too few; definite.
         """
-        me, primary = self._me, self._waiting.get(self._me)
+        me, primary = self._env.me, self._waiting.get(self._env.me)
         if primary is None:
             return
         try:
@@ -190,7 +160,7 @@ class Write:
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> None:
         request = ReplicaPut(self._key, self._state, stands_in_for or "", self._epoch)
-        self._send(node, request, self._replica_timeout_s, self.on_reply)
+        self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
@@ -201,11 +171,12 @@ class Write:
         place = stands_in_for or node
         if self._is_passed:
             return
-        if is_passed(reply):
-            self._begin_anew(node)
-            return
+        self._replies[node] = reply, self._env.stopwatch_s()
         if type(reply) is Done:
             tally.stored(primary=stands_in_for is None, place=place)
+        elif is_passed(reply):
+            self._begin_anew(node)
+            return
         else:
             if not (isinstance(reply, Failed | DynamoError) and reply.definite):
                 self._is_definite = False
@@ -228,9 +199,9 @@ class Write:
         """The replicas of the key have changed, so no answer to this write counts any more."""
         if self.done.done():
             # Enough old replicas have it, and the new ones copy it from them. This one may be both.
-            if asyncio.get_running_loop().time() <= self._replaces_until_s:
+            if self._env.loop.time() <= self._replaces_until_s:
                 request = ReplicaPut(self._key, self._state, "")
-                self._send(node, request, self._replica_timeout_s, _ignore)
+                self._env.send(node, request, self._env.replica_timeout_s, _ignore)
             return
         self._is_passed = True
         self.done.set_exception(PlacementPassed("the placement has changed"))
@@ -245,10 +216,10 @@ class Write:
 
     def _cover_failure(self, primary: NodeId, failed: NodeId, reply: Reply | DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
-        if asyncio.get_running_loop().time() > self._replaces_until_s:
+        if self._env.loop.time() > self._replaces_until_s:
             return
-        replaced = not is_overloaded(reply) and self._ask_stand_in(primary)
-        if not replaced and failed != self._me:
+        replaced = not (is_overloaded(reply) or is_ahead(reply)) and self._ask_stand_in(primary)
+        if not replaced and failed != self._env.me:
             self._keep_hint(primary)
 
     def _ask_stand_in(self, primary: NodeId) -> bool:
@@ -256,8 +227,9 @@ class Write:
         node = self._next_stand_in()
         if node is None:
             return False
-        self._counters.stand_ins_asked += 1
+        self._env.counters.stand_ins_asked += 1
         self._waiting[node] = primary
+        self._asked_s[node] = self._env.stopwatch_s()
         self._tally.asked(primary=False, place=primary)
         if self._notes is not None:
             self._notes.asked(node, primary)
@@ -266,7 +238,8 @@ class Write:
 
     def _next_stand_in(self) -> NodeId | None:
         if self._stand_ins_left is None:
-            self._stand_ins_left = [node for node in self._stand_ins() if node not in self._waiting]
+            reachable = self._stand_ins(self._key, self._quorum)
+            self._stand_ins_left = [node for node in reachable if node not in self._waiting]
         return self._stand_ins_left.pop(0) if self._stand_ins_left else None
 
     def _keep_hint(self, primary: NodeId) -> None:
@@ -276,10 +249,15 @@ class Write:
         except StorageError:
             return
         self._is_definite = False
-        self._counters.hints_kept_by_coordinator += 1
+        self._env.counters.hints_kept_by_coordinator += 1
         request = ReplicaPut(self._key, self._state, primary)
         kept = _ignore if self._notes is None else self._notes.hints(primary)
-        self._send(self._me, request, self._replica_timeout_s, kept)
+        self._env.send(self._env.me, request, self._env.replica_timeout_s, kept)
+
+    def account(self) -> Account:
+        """What the nodes have answered so far."""
+        slots = self._waiting.items()
+        return untraced_account(self._env.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:
         """The deadline of the request has passed; the write continues."""

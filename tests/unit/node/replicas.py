@@ -7,10 +7,13 @@ from dataclasses import dataclass, field
 import pytest
 
 from dynamo.core.cluster.membership import MemberRecord, MemberState
+from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.calls import OnReply
 from dynamo.node.pacing import Pacer
+from dynamo.node.requests.environment import Environment
+from dynamo.node.stats import Counters
 from dynamo.rpc.messages import Reply, Request
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
@@ -28,6 +31,20 @@ def record(node, state=MemberState.MEMBER, tokens=()):
         zone="",
         tokens=tokens,
     )
+
+
+def route(slots, new=()):
+    """A route to a partition of n1, n2 and n3, which may be moving to `new`."""
+    old = (N1, N2, N3)
+    newcomers = tuple(node for node in new if node not in old)
+    preference = PreferenceList(
+        primaries=old + newcomers,
+        newcomers=newcomers,
+        sets=(frozenset(old), frozenset(new)) if new else (),
+        stand_ins=(),
+        slots=tuple(map(Slot, old + newcomers)),
+    )
+    return Route(slots or preference.slots, preference, 7 if new else 0)
 
 
 @contextmanager
@@ -53,6 +70,17 @@ class Replicas:
         assert timeout_s > 0
         self.asked.append((node, request, on_reply))
         self._changed.set()
+
+    def around(self, me, **others):
+        """The environment of a coordinator that sends its requests here."""
+        usual = {
+            "counters": Counters(),
+            "stopwatch_s": asyncio.get_running_loop().time,
+            "replica_timeout_s": 1.0,
+            "stragglers_s_max": 10.0,
+            "read_repair": True,
+        }
+        return Environment(me=me, send=self.send, **usual | others)
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

@@ -108,4 +108,6 @@ def test_the_wire_numbers_never_change() -> None:
         ("COMMIT", 7),
         ("CORRUPTED", 8),
         ("CODEC", 9),
+        ("PLACEMENT_PASSED", 10),
+        ("PLACEMENT_AHEAD", 11),
     ]

@@ -39,8 +39,8 @@ def requests() -> st.SearchStrategy[Request]:
     small = st.binary(max_size=20)
     return st.one_of(
         st.builds(Heartbeat),
-        st.builds(ReplicaPut, small, small, st.text(max_size=5)),
-        st.builds(ReplicaGet, small, st.text(max_size=5), st.booleans()),
+        st.builds(ReplicaPut, small, small, st.text(max_size=5), st.integers(0, 2**47)),
+        st.builds(ReplicaGet, small, st.text(max_size=5), st.booleans(), st.integers(0, 2**47)),
         st.builds(GossipExchange, st.lists(small, max_size=4), st.lists(small, max_size=4)),
     )
 

@@ -13,6 +13,8 @@ GOOD: dict[object, list[object]] = {
     str: ["", "n1"],
     bytes: [b"", b"x"],
     list[int]: [[], [1, 2]],
+    list[str]: [[], ["n1", ""]],
+    list[bool]: [[], [True, False]],
     list[bytes]: [[], [b"x", b""]],
 }
 BAD: dict[object, list[object]] = {
@@ -21,6 +23,8 @@ BAD: dict[object, list[object]] = {
     str: [b"", None, []],
     bytes: ["", None, []],
     list[int]: [None, [True], [1, b""], [[]], b""],
+    list[str]: [None, [b""], ["", 1], ""],
+    list[bool]: [None, [1], b""],
     list[bytes]: [None, [""], [b"", 1], [[]], b""],
 }
 

@@ -14,7 +14,7 @@ from dynamo.errors import DeadlineExceeded, PeerLost
 from dynamo.node.requests.reads import Read
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import MISSING, Done, Held, ReplicaGet, ReplicaPut
-from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error
+from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 
@@ -34,18 +34,13 @@ def _read(
     **quorum: int | bool,
 ) -> Read:
     needed = ReadQuorum(n=3, **{"r": 2, **quorum})  # type: ignore[arg-type]
-    return Read(
-        b"key",
-        slots,
-        needed,
-        me=me,
-        send=replicas.send,
-        replica_timeout_s=1.0,
-        repair_until_s=None
-        if repair_for_s is None
-        else asyncio.get_running_loop().time() + repair_for_s,
+    env = replicas.around(
+        me,
         counters=counters or Counters(),
+        read_repair=repair_for_s is not None,
+        stragglers_s_max=repair_for_s or 0.0,
     )
+    return Read(env, b"key", route(slots), needed)
 
 
 def _whole(state: Siblings) -> Held:

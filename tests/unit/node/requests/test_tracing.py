@@ -15,10 +15,9 @@ from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, St
 from dynamo.node.requests.reads import Read
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes import Write
-from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import MISSING, Done, Held
-from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error
+from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 OLD = EMPTY.write(Actor(b"a" * 8), b"old", {}, 0)
@@ -36,14 +35,10 @@ class Traced:
 
     def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> Read:
         read = Read(
+            self.replicas.around(N1),
             b"key",
-            slots,
+            route(slots),
             ReadQuorum(n=3, r=r),
-            me=N1,
-            send=self.replicas.send,
-            replica_timeout_s=1.0,
-            repair_until_s=asyncio.get_running_loop().time() + 10.0,
-            counters=Counters(),
             notes=self.trace.begin_read(N1),
         )
         read.start()
@@ -56,17 +51,13 @@ class Traced:
         w: int = 2,
     ) -> Write:
         write = Write(
+            self.replicas.around(N1),
             b"key",
-            slots,
+            route(slots),
             WriteQuorum(n=3, w=w),
-            me=N1,
-            send=self.replicas.send,
-            primaries=lambda: (N1, N2, N3),
-            stand_ins=lambda: list(stand_ins),
+            stand_ins=lambda key, quorum: list(stand_ins),
             check_room=lambda target, key, state: None,
-            replica_timeout_s=1.0,
             replaces_until_s=asyncio.get_running_loop().time() + 10.0,
-            counters=Counters(),
             notes=self.trace.begin_write(N1),
         )
         write.start(STATE, stored_by=N1)
@@ -121,7 +112,7 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
     assert await traced.is_complete()
     account = traced.read_account()
     assert account.repairs == (
-        ReplicaAnswer(node=N2, outcome=Outcome.STORED, version=tag(NEW), took_ms=5.0),
+        ReplicaAnswer(node=N2, outcome=Outcome.STORED, version=tag(NEW), took_ms=5.0, asked_ms=2.0),
     )
     assert account.replicas[2].stands_in_for == N3
     assert account.replicas[0].took_ms == 2.0
@@ -173,13 +164,17 @@ async def test_a_write_tells_who_stood_in_and_for_whom_a_hint_was_kept() -> None
     account = traced.write_account()
     assert account.version == tag(NEW)
     assert account.replicas == (
-        ReplicaAnswer(node=N1, outcome=Outcome.STORED, took_ms=0.0),
-        ReplicaAnswer(node=N2, outcome=Outcome.FAILED, reason="no connection to n2", took_ms=0.0),
-        ReplicaAnswer(node=N3, outcome=Outcome.FAILED, reason="too much to do", took_ms=0.0),
-        ReplicaAnswer(node=N4, outcome=Outcome.STORED, stands_in_for=N2, took_ms=0.0),
+        ReplicaAnswer(node=N1, outcome=Outcome.STORED, took_ms=0.0, asked_ms=0.0),
+        ReplicaAnswer(
+            node=N2, outcome=Outcome.FAILED, reason="no connection to n2", took_ms=0.0, asked_ms=0.0
+        ),
+        ReplicaAnswer(
+            node=N3, outcome=Outcome.FAILED, reason="too much to do", took_ms=0.0, asked_ms=0.0
+        ),
+        ReplicaAnswer(node=N4, outcome=Outcome.STORED, stands_in_for=N2, took_ms=0.0, asked_ms=0.0),
     )
     assert account.hints == (
-        ReplicaAnswer(node=N1, outcome=Outcome.STORED, stands_in_for=N3, took_ms=0.0),
+        ReplicaAnswer(node=N1, outcome=Outcome.STORED, stands_in_for=N3, took_ms=0.0, asked_ms=0.0),
     )
     traced.trace.attach_to(caught.value)
     assert caught.value.acks == 2, "what came in after the quorum was lost counts"

@@ -19,10 +19,9 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.requests.writes import CheckRoom, Write
-from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import Done, Failed, ReplicaPut
-from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error
+from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 ME = NodeId("me")
@@ -43,17 +42,13 @@ def _write(
 ) -> Write:
     needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
     return Write(
+        replicas.around(me),
         b"key",
-        slots,
+        route(slots),
         needed,
-        me=me,
-        send=replicas.send,
-        primaries=lambda: (N1, N2, N3),
-        stand_ins=lambda: list(stand_ins),
+        stand_ins=lambda key, quorum: list(stand_ins),
         check_room=check_room,
-        replica_timeout_s=1.0,
         replaces_until_s=asyncio.get_running_loop().time() + replaces_for_s,
-        counters=Counters(),
     )
 
 
@@ -320,17 +315,13 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
         raise AssertionError("looked for stand-ins")
 
     write = Write(
+        replicas.around(ME),
         b"key",
-        PRIMARIES,
+        route(PRIMARIES),
         WriteQuorum(n=3, w=2),
-        me=N1,
-        send=replicas.send,
-        primaries=never,
         stand_ins=never,
         check_room=never,
-        replica_timeout_s=1.0,
         replaces_until_s=0.0,
-        counters=Counters(),
     )
     write.start(b"state", stored_by=None)
     for node in (N1, N2, N3):

@@ -1,0 +1,61 @@
+"""What the replicas of a key have shown to one read, and the merge of it. Pure."""
+
+from dynamo.core.codec import clock_of, decode_clock, decode_siblings
+from dynamo.core.ids import NodeId
+from dynamo.core.siblings import EMPTY, Clock, Siblings
+from dynamo.rpc.messages import MISSING
+
+
+class Copies:
+    """The states of some nodes, and only the clocks of others.
+
+    Attributes:
+        clocks: by node, the encoded clock of what it holds; `MISSING` for nothing.
+        differ: whether two clocks were different at any time.
+    """
+
+    __slots__ = ("_decoded", "_states", "clocks", "differ")
+
+    def __init__(self) -> None:
+        self.clocks: dict[NodeId, bytes] = {}
+        self.differ = False
+        self._states: dict[NodeId, Siblings] = {}
+        self._decoded: dict[bytes, Clock] = {}
+
+    def add(self, node: NodeId, data: bytes, *, whole: bool) -> None:
+        """Record the encoded state of a node, or its clock if not `whole`.
+
+        Raises:
+            CodecError: it does not decode; nothing was recorded.
+        """
+        clock, clocks = data, self.clocks
+        if data != MISSING:
+            if whole:
+                self._states[node] = decode_siblings(data)
+                clock = clock_of(data)
+            elif clock not in clocks.values():
+                self._decoded[clock] = decode_clock(clock)
+        if clocks and not self.differ:
+            self.differ = next(iter(clocks.values())) != clock
+        clocks[node] = clock
+
+    def merged(self) -> Siblings | list[NodeId]:
+        """The merge of all copies, or the nodes whose states are needed for it.
+
+        Values that a clock shows to be gone are removed without the state.
+        """
+        if self._states and not self.differ:
+            return next(iter(self._states.values()))
+        known = EMPTY
+        for state in self._states.values():
+            known = known.merge(state)
+        clock = known.clock()
+        needed = []
+        for node, encoded in self.clocks.items():
+            if encoded == MISSING or node in self._states:
+                continue
+            theirs = self._decoded.get(encoded) or decode_clock(encoded)
+            if theirs.missing_from(clock):
+                needed.append(node)
+            clock = clock.merge(theirs)
+        return needed or known.supersede(clock.gone())

@@ -1,0 +1,98 @@
+"""What all reads and writes of a node share: the network, clocks, limits, and one timer."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.ids import NodeId
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.calls import Send
+from dynamo.node.placement.epochs import Epochs
+from dynamo.node.stats import Counters
+
+CATCH_UP_S = 0.5
+"""How long a refused request waits for the newer placement. Then it is made anew with the one it
+has: the refusal starts another attempt to read the placement, or else its sender is gone."""
+
+
+async def catch_up(epochs: Epochs, refused: Route, until_s: float) -> None:
+    """Wait until a request that was refused because of its epoch can be made anew.
+
+    Raises:
+        DeadlineExceeded: `until_s` came first; definite.
+    """
+    clock_s = asyncio.get_running_loop().time
+    again_s = clock_s() + CATCH_UP_S
+    has_changed = await epochs.after(refused.epoch, min(again_s, until_s))
+    if clock_s() >= until_s or (again_s >= until_s and not has_changed):
+        raise DeadlineExceeded(definite=True)
+
+
+class Expiring(Protocol):
+    """A request with a deadline."""
+
+    def expire(self) -> None:
+        """The deadline has passed."""
+
+
+class Deadlines:
+    """Tells requests that their time is up.
+
+    Nearly all end long before. So there is one timer, for the earliest deadline, and only requests
+    that are at work when it rings get their own.
+    """
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._until_s: dict[Expiring, float] = {}
+        self._timers: dict[Expiring, asyncio.TimerHandle] = {}
+        self._earliest: asyncio.TimerHandle | None = None
+        self._earliest_s = math.inf
+
+    def add(self, request: Expiring, until_s: float) -> None:
+        """Let a request expire at this time of the loop's clock."""
+        self._until_s[request] = until_s
+        if until_s < self._earliest_s:
+            if self._earliest is not None:
+                self._earliest.cancel()
+            self._earliest_s = until_s
+            self._earliest = self._loop.call_at(until_s, self._set_timers)
+
+    def remove(self, request: Expiring) -> None:
+        """A request has ended, in time or not."""
+        if self._until_s.pop(request, None) is None:
+            self._timers.pop(request).cancel()
+
+    def _set_timers(self) -> None:
+        self._earliest, self._earliest_s = None, math.inf
+        for request, until_s in self._until_s.items():
+            self._timers[request] = self._loop.call_at(until_s, request.expire)
+        self._until_s.clear()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Environment:
+    """The node around a read or write.
+
+    Attributes:
+        me: the coordinator.
+        send: sends a request to a node.
+        stopwatch_s: an exact clock, for latencies. Deadlines are by the clock of `loop`.
+        replica_timeout_s: a node that does not answer in this time has failed.
+        stragglers_s_max: how long after its start a request may send a state. Later, its values may
+            have been deleted and forgotten.
+        read_repair: whether reads repair primaries that are behind.
+    """
+
+    me: NodeId
+    send: Send
+    counters: Counters
+    stopwatch_s: Callable[[], float]
+    replica_timeout_s: float
+    stragglers_s_max: float
+    read_repair: bool
+    loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
+    deadlines: Deadlines = field(default_factory=Deadlines)

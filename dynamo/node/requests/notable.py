@@ -1,0 +1,58 @@
+"""What a coordinator tells observers: requests that failed or were slow, and a sample of all."""
+
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from itertools import cycle
+from typing import Literal, NamedTuple
+
+from dynamo.core.ids import Key
+from dynamo.core.receipts import Account, Receipt
+from dynamo.errors import DynamoError
+
+SLOW_S = 0.05
+
+SAMPLE_EVERY = 16
+"""One in so many requests is sampled, on average."""
+
+Kind = Literal["get", "put", "delete"]
+
+# With equal gaps, a client that goes round its keys would seem to use only a few of them.
+_GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
+random.Random(0).shuffle(_GAPS)
+
+
+class Notable(NamedTuple):
+    """A request that failed, or took at least `SLOW_S`.
+
+    Attributes:
+        kind: the read before a delete or a conditional write is a request of its own.
+        receipt: as far as known at the answer; of a forwarded write only its coordinator.
+    """
+
+    key: Key
+    kind: Kind
+    duration_s: float
+    error: DynamoError | None
+    receipt: Receipt
+
+
+def notable(
+    key: Key,
+    kind: Kind,
+    duration_s: float,
+    error: DynamoError | None,
+    account: Callable[[], Account] | None,
+) -> Notable:
+    """The report of a request; `account` is None if no node was asked."""
+    receipt = Receipt()
+    if account is not None:
+        took_ms = round(duration_s * 1000, 3)
+        known = replace(account(), took_ms=took_ms, met_ms=None if error else took_ms)
+        receipt = Receipt(read=known) if kind == "get" else Receipt(write=known)
+    return Notable(key, kind, duration_s, error, receipt)
+
+
+def sample_gaps() -> Iterator[int]:
+    """The numbers of requests from each sample to the next."""
+    return cycle(_GAPS)

@@ -1,0 +1,99 @@
+"""Requests that meet a newer epoch, and what observers are told of requests."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.receipts import Outcome
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.requests.notable import SAMPLE_EVERY
+from tests.simulation.asking import get, key_of, put
+from tests.simulation.links import Weather
+from tests.simulation.scenario import in_world
+from tests.simulation.world import Options
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+R1, R3, W3 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
+CALM = Options(weather=Weather(spike_share=0))
+
+
+def advance(node):
+    """Let a node use an epoch in which all partitions have changed; no gossip tells of it."""
+    now = node.ring.placement
+    epoch = now.epoch + 1
+    node.view.placement_is_stored(replace(now, epoch=epoch, changed=[epoch] * len(now.changed)))
+    return epoch
+
+
+@pytest.mark.parametrize("ahead", ["n1", "n2"])
+@pytest.mark.parametrize("after_s", [0, 0.02], ids=["before", "during the commit"])
+def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, after_s):
+    async def scenario(world):
+        await world.start_all()
+        writing = asyncio.create_task(put(world, "n1", KEY, "x", W3))
+        await asyncio.sleep(after_s)
+        epoch = advance(world.node(ahead))
+        await writing
+        assert {node.ring.epoch for node in world.running()} == {epoch}
+        assert len(await get(world, "n3", KEY, R3)) == 1
+
+    in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
+
+
+def test_a_refused_write_is_not_sent_again_when_it_may_have_been_forgotten():
+    async def scenario(world):
+        await world.start_all()
+        advance(world.node("n2"))
+        writing = asyncio.create_task(put(world, "n1", KEY, "x", W3, timeout_s=600))
+        await asyncio.sleep(0.02)
+        world.freeze("n1")
+        await asyncio.sleep(world.cluster.stragglers_s_max + 1)
+        world.thaw("n1")
+        with pytest.raises(DeadlineExceeded) as failed:
+            await writing
+        assert not failed.value.definite
+
+    in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
+
+
+def test_observers_learn_for_whom_slow_and_failed_requests_waited():
+    async def scenario(world):
+        await world.start_all()
+        told = []
+        world.node("n1").coordinator.on_notable.append(told.append)
+        await put(world, "n1", KEY, "x", W3)
+        await get(world, "n1", KEY, R3)
+        world.freeze("n3")
+        world.loop.call_later(0.2, world.thaw, "n3")
+        with pytest.raises(DeadlineExceeded) as error:
+            await get(world, "n1", KEY, R3, timeout_s=0.03)
+        await put(world, "n1", KEY, "y", W3)
+        failed, slow = told
+        assert failed[:4] == (KEY, "get", pytest.approx(0.03), error.value)
+        assert {one.node: one.outcome for one in failed.receipt.read.replicas} == {
+            "n1": Outcome.FOUND,
+            "n2": Outcome.FOUND,
+            "n3": Outcome.NO_ANSWER,
+        }
+        assert (slow.kind, slow.error, slow.receipt.write.acks) == ("put", None, 3)
+        assert [one.node for one in slow.receipt.write.replicas if one.took_ms > 100] == ["n3"]
+
+    in_world(1, CALM, scenario)
+
+
+def test_the_sample_has_all_keys_of_a_client_that_goes_round():
+    async def scenario(world):
+        await world.start_all()
+        sample = Counter()
+        world.node("n1").coordinator.on_sample.append(lambda key, _: sample.update([key]))
+        for number in range(100 * SAMPLE_EVERY):
+            await get(world, "n1", key_of(str(number % 4)), R1)
+        assert len(sample) == 4
+        assert 80 < sample.total() < 120
+
+    in_world(1, CALM, scenario)

@@ -1,0 +1,80 @@
+"""Tallies of a partition that moves, against the rule in terms of sets."""
+
+from itertools import product
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.joint_quorum import read_tally, share_of, write_tally
+from dynamo.core.quorum import ReadQuorum, Verdict, WriteQuorum
+
+NODES = "abcdef"
+THREE = st.frozensets(st.sampled_from(NODES), min_size=3, max_size=3)
+
+
+def asking(make, quorum, old="abc", new="abd"):
+    tally = make(quorum, (set(old), set(new)))
+    tally.asked_all((node, None) for node in {*old, *new})
+    return tally
+
+
+def tell(outcome, nodes):
+    for node in nodes:
+        outcome(primary=True, place=node)
+
+
+@given(THREE, THREE, st.integers(1, 3), st.permutations(NODES), st.sets(st.sampled_from(NODES)))
+def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
+    write = asking(write_tally, WriteQuorum(n=3, w=needed), old, new)
+    read = asking(read_tally, ReadQuorum(n=3, r=needed), old, new)
+    good, bad = set(), set()
+    for node in (node for node in order if node in old | new):
+        (bad if node in failing else good).add(node)
+        tell(write.failed if node in failing else write.stored, node)
+        tell(read.failed if node in failing else read.found, node)
+        assert write.verdict is read.verdict
+        assert (read.verdict is Verdict.MET) == (min(len(old & good), len(new & good)) >= needed)
+        assert (read.verdict is Verdict.LOST) == (min(len(old - bad), len(new - bad)) < needed)
+    assert write.acks == len(good)
+
+
+def test_quorums_that_meet_do_so_in_a_set_of_any_size():
+    for n, size, r, w in product(range(1, 8), repeat=4):
+        if max(r, w) <= n < r + w:
+            assert share_of(r, size, n) + share_of(w, size, n) > size
+
+
+def test_a_stand_in_counts_only_where_its_primary_does():
+    tally = write_tally(WriteQuorum(n=3, w=2), (set("abc"), set("abd")))
+    tally.asked_all([("a", None), ("b", None), ("e", "c"), ("d", None)])
+    tell(tally.stored, "a")
+    tally.stored(primary=False, place="c")
+    assert tally.verdict is Verdict.PENDING
+    tell(tally.failed, "bd")
+    assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("W", 2, 1))
+
+
+def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
+    tally = asking(read_tally, ReadQuorum(n=3, r=2, notfound_ok=False))
+    tell(tally.found, "ac")
+    tell(tally.missing, "d")
+    assert tally.verdict is Verdict.MET
+
+
+@given(THREE, THREE, st.permutations(NODES), st.booleans(), st.data())
+def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, data):
+    quorum = ReadQuorum(n=3, r=2, notfound_ok=False, basic_quorum=basic_quorum)
+    tally = asking(read_tally, quorum, old, new)
+    said = {"missing": set(), "failed": set(), "found": set()}
+    for node in (node for node in order if node in old | new):
+        outcome = data.draw(st.sampled_from(["missing", *said]))
+        said[outcome].add(node)
+        tell(getattr(tally, outcome), node)
+        if tally.verdict is not Verdict.PENDING:
+            break
+    assert tally.verdict is not Verdict.PENDING
+    if tally.only_not_found:
+        assert not said["found"]
+        assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2
+    else:
+        assert said["found"] or said["failed"]

@@ -1,0 +1,86 @@
+"""Reads and writes of a partition that moves from n1 n2 n3 to n1 n2 n4."""
+
+import math
+
+import pytest
+
+from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import PlacementAhead, PlacementPassed
+from dynamo.node.requests.reads import Read
+from dynamo.node.requests.writes import Write
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages import MISSING, Done, Held, ReplicaPut
+from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
+
+MOVING = route((), new=(N1, N2, N4))
+PASSED = to_failed(PlacementPassed("passed"))
+STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
+
+
+def reading(*answers):
+    replicas = Replicas()
+    read = Read(replicas.around(N1), b"key", MOVING, ReadQuorum(n=3, r=2))
+    read.start()
+    for answer in answers:
+        replicas.answer(*answer)
+    return replicas, read
+
+
+def writing(*answers):
+    replicas = Replicas()
+    write = Write(
+        replicas.around(N1),
+        b"key",
+        MOVING,
+        WriteQuorum(n=3, w=2),
+        lambda *_: [N5],
+        lambda *_: None,
+        math.inf,
+    )
+    write.start(STATE, stored_by=None)
+    for answer in answers:
+        replicas.answer(*answer)
+    return replicas, write
+
+
+async def test_an_empty_newcomer_is_awaited_but_not_repaired():
+    replicas, read = reading((N1, Held(STATE)), (N3, Held(clock_of(STATE))))
+    assert not read.done.done()
+    replicas.answer(N4, Held(MISSING))
+    assert encode_siblings(read.done.result()) == STATE
+    replicas.answer(N2, Held(clock_of(STATE)))
+    assert not replicas.asked
+
+
+async def test_a_newcomer_that_lost_its_disk_does_not_count():
+    _, read = reading((N1, Held(MISSING)), (N3, Held(MISSING)), (N4, Held(MISSING, may_lack=True)))
+    assert not read.done.done()
+
+
+@pytest.mark.parametrize("before", [[], [(N2, Held(clock_of(STATE)))]], ids=["asked", "fetched"])
+async def test_a_refused_read_begins_anew_and_repairs_nothing(before):
+    late = [(N3, Held(clock_of(STATE))), (N4, Held(MISSING))]
+    replicas, read = reading((N1, Held(MISSING)), *before, (N2, PASSED), *late)
+    assert isinstance(read.done.exception(), PlacementPassed)
+    assert not replicas.asked
+
+
+async def test_a_refused_write_begins_anew_without_a_stand_in():
+    replicas, write = writing((N1, Done()), (N3, PASSED), (N2, Done()))
+    assert isinstance(write.done.exception(), PlacementPassed)
+    assert replicas.names() == [N4]
+
+
+async def test_a_primary_that_cannot_learn_the_placement_gets_a_hint_but_no_stand_in():
+    replicas, _ = writing((N1, Done()), (N2, PlacementAhead("behind")))
+    assert replicas.names() == [N3, N4, N1]
+    assert replicas.request_to(N1) == ReplicaPut(b"key", STATE, N2)
+
+
+async def test_a_primary_that_refuses_after_the_answer_gets_the_write_uncounted():
+    replicas, write = writing((N1, Done()), (N2, Done()), (N4, PASSED))
+    assert replicas.request_to(N4) == ReplicaPut(b"key", STATE, "")
+    replicas.answer(N4, Done())
+    assert (write.done.result(), write.acks) == (None, 2)
