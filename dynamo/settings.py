@@ -7,6 +7,7 @@ one: a misspelt setting that is silently ignored would be worse than a node that
 
 import difflib
 import json
+import os
 import re
 import tomllib
 import unicodedata
@@ -120,7 +121,10 @@ def replace_file(path: Path, text: str) -> None:
             return
     new = path.with_name(f"{path.name}.new")
     try:
-        new.write_bytes(content)
+        with new.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())  # or a power cut could leave an empty file under the name
         new.replace(path)
     except OSError:
         new.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Requests of the benchmark besides the load: sets `n_val` and finds the node processes."""
+"""Requests of the benchmark besides the load: sets `n_val`, finds primaries and processes."""
 
 import asyncio
 import json
@@ -10,12 +10,14 @@ import aiohttp
 
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.plan import Node, Plan
-from dynamo.errors import ConfigError
+from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.ids import Key, encode_key
+from dynamo.errors import CodecError, ConfigError
 
 _TIMEOUT = aiohttp.ClientTimeout(total=5.0)
 
 ANSWERS_S = 10.0
-"""The limit for all requests together, for each of the two purposes."""
+"""The limit for all requests together, for each purpose."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +64,39 @@ async def _set(plan: Plan, body: str, headers: dict[str, str]) -> str:
             except (aiohttp.ClientError, TimeoutError) as error:
                 said = f"{node} did not answer: {error}"
     return said
+
+
+async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[bytes]]:
+    """The keys by the address of their first primary.
+
+    Raises:
+        ConfigError: no node tells the placement, or there are fewer connections than primaries.
+    """
+    table = await _placement(plan)
+    try:
+        members = {name: Node.parse(f"http://{at}") for name, at in table.members.items()}
+    except ValueError as error:
+        raise ConfigError(f"--direct cannot use the address of a member: {error}") from error
+    bucket = plan.bucket_type.encode(), plan.bucket.encode()
+    shares: dict[Node, list[bytes]] = {}
+    for key in keys:
+        replicas = table.replicas_of(encode_key(Key(*bucket, key)))
+        primary = next((members[name] for name in replicas if name in members), plan.nodes[0])
+        shares.setdefault(primary, []).append(key)
+    if plan.connections < len(shares):
+        raise ConfigError(
+            f"--direct needs a connection for each of {len(shares)} nodes, got {plan.connections}"
+        )
+    return shares
+
+
+async def _placement(plan: Plan) -> RoutingTable:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ANSWERS_S), aiohttp.ClientSession(timeout=_TIMEOUT) as session:
+            for node in plan.nodes:
+                with suppress(aiohttp.ClientConnectorError, CodecError):
+                    return decode_table(await _get(session, node, "/admin/placement"))
+    raise ConfigError("--direct needs /admin/placement, and no node answers that")
 
 
 async def find_processes(plan: Plan) -> NodeProcesses:

@@ -81,6 +81,12 @@ def _quorum_options(command: _F) -> _F:
     help="URL of a node. The connections are distributed over several, separated by commas. The"
     f" environment variable {NODES_VARIABLE} sets the default.",
 )
+@click.option(
+    "--direct",
+    is_flag=True,
+    help="Send each request to a primary of its key. The connections are distributed over all"
+    " members, at the addresses that they advertise when the run begins.",
+)
 @click.option("--type", "bucket_type", default="default", show_default=True, help="Bucket type.")
 @click.option("--bucket", default="bench", show_default=True, help="Bucket to use.")
 @click.option(
@@ -174,6 +180,7 @@ def _quorum_options(command: _F) -> _F:
 def bench(
     *,
     nodes: tuple[Node, ...],
+    direct: bool,
     bucket_type: str,
     bucket: str,
     connections: int,
@@ -216,6 +223,7 @@ def bench(
         deadline_s=deadline_s,
         preload=preload,
         seed=seed,
+        direct=direct,
     )
     if (files := raise_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
         raise click.ClickException(

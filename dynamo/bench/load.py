@@ -1,6 +1,7 @@
 """Manages the connections of the load generator, and ends requests that get no answer in time."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 
 from dynamo.bench.connection import Connection, Phase
@@ -22,9 +23,11 @@ SWEEP_S = 0.05
 class Load:
     """The connections during one phase of a run."""
 
-    def __init__(self, plan: Plan, phase: Phase, kind: type[Connection]) -> None:
+    def __init__(self, plan: Plan, phases: Sequence[Phase], kind: type[Connection]) -> None:
+        """Dial nothing yet. `phases` is one for all nodes, or one for each with its own keys."""
         self._plan = plan
-        self._phase = phase
+        self._phases = phases
+        self._phase = phases[0]  # for what all have in common
         self._kind = kind
         self._requests = [Requests(plan, node) for node in plan.nodes]
         self._up: dict[Connection, tuple[Route, int]] = {}
@@ -50,7 +53,7 @@ class Load:
         while True:
             node, wait_s = route.pick(self._phase.now_s())
             await asyncio.sleep(wait_s)
-            connection = await self._dial(node)
+            connection = await self._dial(node, self._phases[route.home % len(self._phases)])
             if connection is None:
                 route.failed(node, self._phase.now_s())
                 continue
@@ -68,12 +71,12 @@ class Load:
                     async with asyncio.timeout(CLOSE_S):
                         await connection.ended.wait()
 
-    async def _dial(self, node: int) -> Connection | None:
+    async def _dial(self, node: int, phase: Phase) -> Connection | None:
         address = self._plan.nodes[node]
         try:
             async with asyncio.timeout(min(DIAL_S, self._plan.timeout_s)):
                 _, connection = await asyncio.get_running_loop().create_connection(
-                    lambda: self._kind(self._phase, self._requests[node]),
+                    lambda: self._kind(phase, self._requests[node]),
                     address.host,
                     address.port,
                 )

@@ -54,6 +54,7 @@ class Plan:
         deadline_s: answers after this time count as late, not as successes; None for no limit.
         preload: write every key once before the run.
         seed: for the order of keys and the bytes of the value.
+        direct: use all members of the cluster, and send each request to a primary of its key.
     """
 
     nodes: tuple[Node, ...]
@@ -73,6 +74,7 @@ class Plan:
     deadline_s: float | None
     preload: bool
     seed: int
+    direct: bool = False
 
     @property
     def bucket_path(self) -> str:

@@ -8,13 +8,14 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
+from dynamo.bench.interpreter import interpreter
 from dynamo.bench.plan import Plan
 from dynamo.bench.summary import OperationSummary, Summary
 
 
 def to_json(plan: Plan, summary: Summary) -> str:
     """The parameters and the result as one JSON object."""
-    document = {"plan": asdict(plan), "result": asdict(summary)}
+    document = {"plan": asdict(plan), "result": asdict(summary), "interpreter": interpreter()}
     return json.dumps(document, indent=2)
 
 
@@ -71,6 +72,7 @@ def _lines(summary: Summary) -> list[str]:
     if summary.rss_bytes_max:
         held = ", ".join(f"{rss / 2**20:.0f}" for rss in summary.rss_bytes_max.values())
         lines.append(f"peak memory of the nodes: {held} MiB")
+    lines.append(f"interpreter of this command: {interpreter()}")
     return lines
 
 

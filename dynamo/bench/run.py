@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from random import Random
 
-from dynamo.bench.cluster import NodeProcesses, find_processes, set_n_val
+from dynamo.bench.cluster import NodeProcesses, find_processes, keys_by_primary, set_n_val
 from dynamo.bench.connection import Connection, ContextConnection, Phase, PreloadConnection
 from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.bench.load import SWEEP_S, Load
@@ -49,31 +49,37 @@ async def run(plan: Plan, env: Environment, pids: tuple[int, ...]) -> Summary:
         pids: the node processes whose CPU time is measured; empty to ask the nodes for theirs.
 
     Raises:
-        ConfigError: the bucket's `n_val` cannot be set.
+        ConfigError: the bucket's `n_val` cannot be set, or its primaries cannot be found.
         BenchFailed: the keys cannot be written.
     """
     if plan.n_val is not None:
         await set_n_val(plan, plan.n_val)
     keys = key_names(plan.keys)
+    shares = [keys]
+    if plan.direct:
+        by_primary = await keys_by_primary(plan, keys)
+        plan, shares = replace(plan, nodes=tuple(by_primary)), list(by_primary.values())
     if plan.preload:
-        await _preload(plan, env, keys)
+        await _preload(plan, env, shares)
     processes = NodeProcesses(pids=pids) if pids else await find_processes(plan)
-    return await _measure(plan, env, keys, processes)
+    return await _measure(plan, env, shares, processes)
 
 
-async def _preload(plan: Plan, env: Environment, keys: list[bytes]) -> None:
+async def _preload(plan: Plan, env: Environment, shares: list[list[bytes]]) -> None:
     """Write every key. Repeats failed writes, until nothing has succeeded for `timeout_s`."""
     tally = Tally(start_s=env.now_s())
-    work = EveryKeyOnce(keys=plan.keys)
     pace = ClosedLoop(end_s=inf)
-    phase = Phase(pace=pace, work=work, tally=tally, keys=keys, now_s=env.now_s)
-    load = Load(plan, phase, PreloadConnection)
+    phases = [
+        Phase(pace=pace, work=EveryKeyOnce(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s)
+        for keys in shares
+    ]
+    load = Load(plan, phases, PreloadConnection)
     stored, stored_at_s = 0, env.now_s()
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
         while (
             tally.ok < plan.keys
-            and not phase.refusal
+            and not any(phase.refusal for phase in phases)
             and env.now_s() - stored_at_s < plan.timeout_s
         ):
             await asyncio.sleep(_PROGRESS_S)
@@ -81,8 +87,8 @@ async def _preload(plan: Plan, env: Environment, keys: list[bytes]) -> None:
                 stored, stored_at_s = tally.ok, env.now_s()
             env.progress("preload", tally.ok / plan.keys, tally.ok)
         carrying.cancel()
-    if phase.refusal:
-        raise BenchFailed(f"preload: the server rejects the writes: {phase.refusal}")
+    if refusal := max(phase.refusal for phase in phases):
+        raise BenchFailed(f"preload: the server rejects the writes: {refusal}")
     if tally.ok < plan.keys:
         raise BenchFailed(
             f"preload: {tally.ok} of {plan.keys} keys written, then no success for"
@@ -91,7 +97,7 @@ async def _preload(plan: Plan, env: Environment, keys: list[bytes]) -> None:
 
 
 async def _measure(
-    plan: Plan, env: Environment, keys: list[bytes], processes: NodeProcesses
+    plan: Plan, env: Environment, shares: list[list[bytes]], processes: NodeProcesses
 ) -> Summary:
     begin_s = env.now_s()
     start_s = begin_s + plan.warmup_s
@@ -103,9 +109,19 @@ async def _measure(
         if plan.rate is None
         else OpenLoop(rate=plan.rate, start_s=begin_s, end_s=end_s)
     )
-    work = Mix(keys=plan.keys, read_fraction=plan.read_fraction, rng=Random(plan.seed))
-    phase = Phase(pace=pace, work=work, tally=tally, keys=keys, now_s=env.now_s)
-    load = Load(plan, phase, ContextConnection if plan.contexts else Connection)
+    rng, idle = Random(plan.seed), set[Connection]()
+    phases = [
+        Phase(
+            pace=pace,
+            work=Mix(keys=len(keys), read_fraction=plan.read_fraction, rng=rng),
+            tally=tally,
+            keys=keys,
+            now_s=env.now_s,
+            idle=idle,
+        )
+        for keys in shares
+    ]
+    load = Load(plan, phases, ContextConnection if plan.contexts else Connection)
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
         cpu = group.create_task(_cpu_between(start_s, end_s, env, processes))

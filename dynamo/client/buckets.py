@@ -13,7 +13,7 @@ from dynamo.client.paths import Name, Option, Quorum, admin_path, bucket_path, k
 from dynamo.client.requests import Request
 from dynamo.client.transport import Transport
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError, DynamoError
@@ -84,7 +84,7 @@ class BucketClient:
         ]
         path = key_path(self._key(key))
         request = Request(method="GET", path=path, options=options, headers=_ACCEPT)
-        answer = await self._ask(request, timeout_s)
+        answer = await self._ask(key, request, timeout_s)
         return found(answer, read=True, resolve=self._resolve)
 
     async def put(
@@ -116,7 +116,7 @@ class BucketClient:
         options: list[Option] = [("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)]
         options.append(("sloppy_quorum", sloppy_quorum))
         request = self._write(key, _as_value(value, content_type), context, options, if_none_match)
-        answer = await self._ask(request, timeout_s)
+        answer = await self._ask(key, request, timeout_s)
         expect(answer, 204, read=False)
 
     async def put_returning(
@@ -138,7 +138,7 @@ class BucketClient:
         options: list[Option] = [("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)]
         options += [("sloppy_quorum", sloppy_quorum), ("returnbody", True)]
         request = self._write(key, _as_value(value, content_type), context, options, if_none_match)
-        answer = await self._ask(request, timeout_s)
+        answer = await self._ask(key, request, timeout_s)
         return found(answer, read=False, resolve=self._resolve)
 
     async def delete(
@@ -168,7 +168,7 @@ class BucketClient:
         headers = {} if context is None else {VCLOCK: str(context)}
         path = key_path(self._key(key))
         request = Request(method="DELETE", path=path, options=options, headers=headers)
-        answer = await self._ask(request, timeout_s)
+        answer = await self._ask(key, request, timeout_s)
         return was_there(answer)
 
     async def update(
@@ -264,9 +264,10 @@ class BucketClient:
             body=value.body,
         )
 
-    async def _ask(self, request: Request, timeout_s: float | None) -> Answer:
+    async def _ask(self, key: Name, request: Request, timeout_s: float | None) -> Answer:
         """Send a request for an object, and pass its receipt to `on_receipt`."""
         time_s = self._timeout_s if timeout_s is None else timeout_s
+        request = replace(request, encoded_key=encode_key(self._key(key)))
         if self._on_receipt is None:
             return await self._transport().exchange(request, time_s)
         request = replace(request, options=[*request.options, ("trace", True)])

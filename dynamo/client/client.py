@@ -5,8 +5,9 @@
         cart = await carts.get("alice")
         await carts.put("alice", b"...", context=cart.context)
 
-Any node answers requests for any key (Dynamo 4.3), so the client uses the endpoints in turn. If one
-fails, it tries the next, unless repeating the request is unsafe.
+Any node answers requests for any key (Dynamo 4.3). The client prefers an endpoint that is a primary
+of the key (`routing.py`), and otherwise uses them in turn. If one fails, it tries the next, unless
+repeating the request is unsafe.
 """
 
 import json
@@ -24,7 +25,7 @@ from dynamo.client.requests import Request, checked_timeout_s
 from dynamo.client.transport import Transport
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, ConfigError
 
 
 class Client:
@@ -35,7 +36,13 @@ class Client:
     """
 
     def __init__(
-        self, endpoints: Sequence[str], *, timeout_s: float = 10.0, rest_s: float = 2.0
+        self,
+        endpoints: Sequence[str],
+        *,
+        timeout_s: float = 10.0,
+        rest_s: float = 2.0,
+        direct: bool = True,
+        all_members: bool = False,
     ) -> None:
         """Create a client. Sends nothing yet.
 
@@ -43,17 +50,30 @@ class Client:
             endpoints: `http://host:port` of one or more nodes.
             timeout_s: the limit for one operation, over all attempts and endpoints.
             rest_s: pause before an endpoint that failed is pinged again.
+            direct: prefer endpoints that are primaries of a request's key; if False, use all in
+                turn.
+            all_members: also send requests to primaries that are no endpoints, at the addresses
+                that they advertise.
 
         Raises:
-            ConfigError: an endpoint is not such a URL, or there is none.
+            ConfigError: an endpoint is not such a URL, or there is none; or `all_members` is
+                combined with `direct=False` or with https, which members do not speak.
             BadRequest: `timeout_s` is not a finite positive number.
         """
         self._endpoints = Endpoints(endpoints, rest_s=rest_s)
+        if all_members and (
+            not direct or any(url.startswith("https:") for url in self._endpoints.urls)
+        ):
+            raise ConfigError("all_members needs direct=True and endpoints with http://")
+        self._direct = direct
+        self._all_members = all_members
         self._timeout_s = checked_timeout_s(timeout_s)
         self._transport: Transport | None = None
 
     async def __aenter__(self) -> Self:
-        self._transport = Transport(self._endpoints)
+        self._transport = Transport(
+            self._endpoints, direct=self._direct, all_members=self._all_members
+        )
         return self
 
     async def __aexit__(

@@ -27,6 +27,9 @@ class Endpoints:
 
     An endpoint that failed is tried last until it answers again. If several have failed, the one
     that failed first is tried first.
+
+    Attributes:
+        urls: the endpoints, normalized.
     """
 
     def __init__(self, urls: Sequence[str], *, rest_s: float) -> None:
@@ -34,16 +37,21 @@ class Endpoints:
             raise ConfigError(f"endpoints must be a list of URLs, got a single one: {urls!r:.80}")
         if not urls:
             raise ConfigError("no endpoint given")
-        self._urls = tuple(_origin(url) for url in urls)
+        self.urls = tuple(origin_of(url) for url in urls)
         self._rest_s = rest_s
         self._seen: dict[str, _Observation] = {}
         self._turn = 0
 
-    def order(self) -> list[str]:
-        """All endpoints in the order to try them."""
+    def order(self, preferred: Sequence[str] = ()) -> list[str]:
+        """The `preferred` URLs and all endpoints, in the order to try them."""
         turn = self._turn
-        self._turn = (turn + 1) % len(self._urls)
-        return self.order_by_failure(self._urls[turn:] + self._urls[:turn])
+        self._turn = (turn + 1) % len(self.urls)
+        urls = dict.fromkeys((*preferred, *self.urls[turn:], *self.urls[:turn]))
+        return self.order_by_failure(list(urls))
+
+    def forget_all_but(self, urls: Sequence[str]) -> None:
+        """Drop the observations of all other URLs, so that these are not pinged any more."""
+        self._seen = {url: self._seen[url] for url in urls if url in self._seen}
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:
         """These endpoints in the same order, with failed ones at the end."""
@@ -55,7 +63,7 @@ class Endpoints:
 
     def due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
-        if len(self._urls) == 1:
+        if len(self.urls) == 1 and len(self._seen) <= 1:
             return []
         return [
             url
@@ -73,7 +81,7 @@ class Endpoints:
         self._seen[url] = _Observation(answered, now_s)
 
 
-def _origin(url: str) -> str:
+def origin_of(url: str) -> str:
     """Check that a URL is only `http://host:port`, and normalize it."""
     try:
         parts = urlsplit(url)

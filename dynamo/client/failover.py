@@ -52,8 +52,9 @@ class Failover:
         request: Request,
         deadline_s: float,
         ask: Callable[[Attempt], Coroutine[None, None, _T]],
+        preferred: Sequence[str] = (),
     ) -> _T:
-        """The first answer of any endpoint.
+        """The first answer of any endpoint; the `preferred` ones are tried first.
 
         Raises:
             BadRequest: an endpoint rejected the request.
@@ -62,7 +63,7 @@ class Failover:
         for url in self._endpoints.due_for_ping(self._now_s()):
             self._start_ping(url)
         failures: list[DynamoError] = []
-        untried = self._endpoints.order()
+        untried = self._endpoints.order(preferred)
         while untried:
             url, *untried = self._endpoints.order_by_failure(untried)
             try:

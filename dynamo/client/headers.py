@@ -16,6 +16,7 @@ from dynamo.errors import BadRequest
 
 VCLOCK = "x-riak-vclock"
 DELETED = "x-riak-deleted"
+EPOCH = "x-dynamo-epoch"
 RECEIPT = "x-dynamo-replicas"
 PRIMARIES = "x-dynamo-primaries"
 """The number of primaries that answered a read; sent only if it is 0."""

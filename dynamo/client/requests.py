@@ -14,6 +14,7 @@ class Request:
 
     Attributes:
         is_idempotent: a write that may be done twice.
+        encoded_key: the key of the object that it is for; None for other requests.
     """
 
     method: str
@@ -22,6 +23,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = None
     is_idempotent: bool = False
+    encoded_key: bytes | None = None
 
     @property
     def is_read(self) -> bool:

@@ -4,17 +4,22 @@ import asyncio
 import io
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import Answer, expect, failure
+from dynamo.client.answers import Answer, expect, failure, json_object
 from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.failover import Failover
-from dynamo.client.headers import RECEIPT
+from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.paths import query_text
 from dynamo.client.requests import Attempt, Request, checked_timeout_s
+from dynamo.client.routing import Routing
+from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.errors import DynamoError
 
 _CONNECTIONS_MAX = 100
 _HEADER_BYTES_MAX = 2**20
@@ -26,6 +31,8 @@ _ANSWER_BYTES_MAX = 1 << 30  # a hundred siblings of 10 MB each
 _ONE_PIECE_BYTES_MAX = 2**20
 """aiohttp warns about larger bodies in one piece, because sending them blocks the event loop."""
 
+_PLACEMENT_S_MAX = 5.0
+
 _SERVER_SHARE = 0.9
 """The server's timeout as a share of the attempt's. It should answer first, because its answer
 tells how many replicas have a write."""
@@ -34,7 +41,10 @@ tells how many replicas have a write."""
 class Transport:
     """The connections to the endpoints of one cluster; made inside a running loop."""
 
-    def __init__(self, endpoints: Endpoints) -> None:
+    def __init__(
+        self, endpoints: Endpoints, *, direct: bool = True, all_members: bool = False
+    ) -> None:
+        """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=_CONNECTIONS_MAX),
@@ -50,8 +60,11 @@ class Transport:
         # Pings must not wait for a connection while many requests wait for answers.
         self._pings = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         self._failover = Failover(endpoints, self._answers)
+        self._routing = Routing(endpoints, self._placement, all_members=all_members)
+        self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:
+        await self._routing.close()
         await self._failover.close()
         await self._pings.close()
         await self._session.close()
@@ -64,14 +77,32 @@ class Transport:
             Unreachable, Lost, Unavailable, BadAnswer, QuorumError, DeadlineExceeded: the most
                 informative of the failures.
         """
-
-        async def whole(attempt: Attempt) -> Answer:
-            with _translate_errors(request, attempt.url):
-                async with asyncio.timeout(attempt.answer_s):
-                    return await _read(await self._open(request, attempt))
-
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
-        return await self._failover.first(request, deadline_s, whole)
+        if request.encoded_key is None or not self._is_direct:
+            return await self._failover.first(request, deadline_s, partial(self._whole, request))
+        primaries = self._routing.primaries(request.encoded_key)
+        request = replace(request, headers={**request.headers, EPOCH: str(self._routing.epoch)})
+        ask = partial(self._routed, request)
+        return await self._failover.first(request, deadline_s, ask, primaries)
+
+    async def _whole(self, request: Request, attempt: Attempt) -> Answer:
+        with _translate_errors(request, attempt.url):
+            async with asyncio.timeout(attempt.answer_s):
+                return await _read(await self._open(request, attempt))
+
+    async def _routed(self, request: Request, attempt: Attempt) -> Answer:
+        try:
+            answer = await self._whole(request, attempt)
+        except DynamoError:
+            self._routing.failed(attempt.url)
+            raise
+        self._routing.answered(attempt.url, answer.headers.get(EPOCH, ""))
+        return answer
+
+    async def _placement(self, url: str) -> RoutingTable:
+        attempt = Attempt(url=url, dial_s=_PLACEMENT_S_MAX, answer_s=_PLACEMENT_S_MAX)
+        answer = await self._whole(Request(method="GET", path="/admin/placement"), attempt)
+        return decode_table(json_object(answer))
 
     async def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
         """The chunks of the first body with status 200 from any endpoint.

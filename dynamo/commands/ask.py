@@ -41,7 +41,7 @@ class Target:
 
     def client(self) -> Client:
         """A new client, to be used with `async with`."""
-        return Client(self.urls, timeout_s=self.timeout_s)
+        return Client(self.urls, timeout_s=self.timeout_s, direct=False)
 
     def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""

@@ -392,3 +392,18 @@ async def test_a_removed_founder_does_not_keep_the_others_from_starting_and_grow
         async with Client([new.url]) as client:
             assert list((await client.placement())["members"]) == ["n2", "n3", "n4"]
             assert (await client.bucket("b").local("k"))["held"]
+
+
+async def test_a_client_comes_to_ask_the_first_primary_of_each_key(cluster):
+    receipts = []
+    async with Client([url.replace("127.0.0.1", "localhost") for url in cluster.urls]) as client:
+        bucket = client.bucket("b", on_receipt=receipts.append)
+        first = {key: (await bucket.locate(key))["primaries"][0]["node"] for key in "abcdefghijkl"}
+
+        async def is_direct():
+            receipts.clear()
+            for key in first:
+                await bucket.get(key)
+            return [receipt.read.coordinator for receipt in receipts] == [*first.values()]
+
+        await eventually(is_direct, within_s=10, what="each read goes to the first primary")

@@ -19,8 +19,11 @@ from click.testing import CliRunner
 from dynamo.bench import command
 from dynamo.bench.cluster import find_processes
 from dynamo.bench.command import bench
+from dynamo.bench.interpreter import optimisations
 from dynamo.bench.plan import Node, Plan
 from dynamo.bench.run import BenchFailed, Environment, run
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError
 
 Answers = Callable[[web.Request], web.Response]
@@ -389,3 +392,44 @@ def test_wrong_options_are_refused_by_name(options) -> None:
     result = CliRunner().invoke(bench, options)
     assert result.exit_code == 2
     assert options[0] in result.stderr
+
+
+@pytest.mark.parametrize("rate", [None, 300.0])
+async def test_a_direct_run_sends_each_key_to_its_first_primary(rate):
+    stores = Store(), Store()
+    table = {"node": "c", "epoch": 1, "moving": 0, "replicas": [["a", "b"], ["b", "a"]]}
+    async with (
+        server(stores[0]) as a,
+        server(stores[1]) as b,
+        server(lambda _: web.json_response(table)) as asked,
+    ):
+        table["members"] = {"a": str(a), "b": str(b)}
+        plan = replace(a_plan(asked), direct=True, preload=True, rate=rate)
+        await run(plan, environment(), (os.getpid(),))
+        with pytest.raises(ConfigError, match="2 nodes, got 1"):
+            await run(replace(plan, connections=1), environment(), ())
+    assert sum(len(store.held) for store in stores) == plan.keys
+    for partition, store in enumerate(stores):
+        keys = {Key(b"default", b"b", path.split("/")[-1].encode()) for _, path in store.requests}
+        assert {Ring(2).partition_of(encode_key(key)) for key in keys} == {partition}
+        assert len(store.requests) > len(store.held)
+
+
+async def test_a_direct_run_is_refused_without_a_placement():
+    async with server(Store()) as node:
+        with pytest.raises(ConfigError, match="/admin/placement"):
+            await run(replace(a_plan(node), direct=True), environment(), ())
+
+
+@pytest.mark.parametrize(
+    ("configured", "told"),
+    [
+        ("'--enable-optimizations' '--with-lto=full'", "(PGO, LTO)"),
+        ("'--enable-optimizations' '--with-lto=no'", "(PGO)"),
+        ("'--enable-optimizations=no'", "without"),
+        ("", "without"),
+        (None, "unknown"),
+    ],
+)
+def test_the_optimisations_of_the_interpreter_are_told(configured, told):
+    assert told in optimisations(configured)

@@ -1,0 +1,130 @@
+"""Chooses the endpoints that are primaries of a key, so that no node has to forward the request.
+
+Each request for an object names the epoch of the placement that the client knows, 0 at first. A
+node that knows a later one says so in its answer, and only then is the placement fetched, in the
+background. So no request waits for it, and a server without placements is never asked for one.
+
+An endpoint belongs to the member that advertises its address. One that is spelled differently, or
+is a proxy, is asked which node it is.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from dynamo.client.endpoints import Endpoints, origin_of
+from dynamo.core.cluster.routing_table import RoutingTable
+from dynamo.errors import ConfigError, DynamoError
+
+FETCH_PAUSE_S = 1.0
+"""The least time between two renewals of the placement."""
+
+FETCH_RETRY_S = 10.0
+"""The pause before an endpoint that gave no placement is asked again."""
+
+AVOID_S = 5.0
+"""How long an endpoint is not preferred after it failed a request. A primary that is cut off from
+its peers answers pings, and would otherwise fail every request for its keys."""
+
+_EPOCH_DIGITS_MAX = 20
+
+
+class Routing:
+    """The placement as one client knows it. Must be created in a running event loop."""
+
+    def __init__(
+        self,
+        endpoints: Endpoints,
+        fetch: Callable[[str], Awaitable[RoutingTable]],
+        *,
+        all_members: bool,
+    ) -> None:
+        """Start without a placement.
+
+        Args:
+            endpoints: those that the client was given.
+            fetch: gets the placement from an endpoint, within a time limit.
+            all_members: also use the advertised addresses of members that are no endpoints.
+        """
+        self._endpoints = endpoints
+        self._fetch = fetch
+        self._all_members = all_members
+        self._now_s = asyncio.get_running_loop().time
+        self._table: RoutingTable | None = None
+        self._named: dict[str, str] = {}  # by endpoint, the node that it said it is
+        self._urls: dict[str, str] = {}  # by node
+        self._unknown: set[str] = set()  # endpoints whose node is not known
+        self._avoided_until_s: dict[str, float] = {}
+        self._fetches: dict[str, asyncio.Task[None]] = {}
+        self._renews_at_s = 0.0
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the known placement; 0 without one."""
+        return 0 if self._table is None else self._table.epoch
+
+    async def close(self) -> None:
+        """Cancel all fetches."""
+        fetches = list(self._fetches.values())
+        for fetch in fetches:
+            fetch.cancel()
+        await asyncio.gather(*fetches, return_exceptions=True)
+
+    def primaries(self, encoded_key: bytes) -> list[str]:
+        """The URLs to try first for a key, best first."""
+        if self._table is None:
+            return []
+        now_s = self._now_s()
+        return [
+            url
+            for url in map(self._urls.get, self._table.replicas_of(encoded_key))
+            if url is not None and self._avoided_until_s.get(url, now_s) <= now_s
+        ]
+
+    def failed(self, url: str) -> None:
+        """A request to this URL failed."""
+        self._avoided_until_s[url] = self._now_s() + AVOID_S
+
+    def answered(self, url: str, epoch: str) -> None:
+        """A request to this URL was answered, with this epoch in its header, or ""."""
+        is_number = epoch.isdecimal() and len(epoch) <= _EPOCH_DIGITS_MAX
+        is_later = is_number and int(epoch) > self.epoch
+        if is_later and url not in self._fetches and self._now_s() >= self._renews_at_s:
+            self._renews_at_s = self._now_s() + FETCH_PAUSE_S
+            self._start_fetch(url)
+        for unknown in self._unknown:
+            self._start_fetch(unknown)
+
+    def _start_fetch(self, url: str) -> None:
+        if url not in self._fetches:
+            fetch = self._fetches[url] = asyncio.create_task(self._learn_from(url))
+            fetch.add_done_callback(lambda _: self._fetches.pop(url))
+
+    async def _learn_from(self, url: str) -> None:
+        try:
+            table = await self._fetch(url)
+        except DynamoError:
+            await asyncio.sleep(FETCH_RETRY_S)  # it is not asked again while this task lives
+            return
+        if self._table is None or table.epoch > self.epoch:
+            self._table = table
+            # An address that led to a node that is gone may lead to its successor now.
+            self._named = {at: node for at, node in self._named.items() if node in table.members}
+        if url in self._endpoints.urls:
+            self._named[url] = table.node
+        self._match(self._table)
+
+    def _match(self, table: RoutingTable) -> None:
+        """Find the URL of each member."""
+        advertised = {}
+        for node, address in table.members.items():
+            with suppress(ConfigError):
+                advertised[origin_of(f"http://{address}")] = node
+        nodes = advertised | self._named
+        given = self._endpoints.urls
+        usable = [*advertised, *given] if self._all_members else given
+        self._urls = {nodes[url]: url for url in usable if url in nodes}
+        self._unknown = set(given) - nodes.keys()
+        self._endpoints.forget_all_but(usable)
+        for url in self._avoided_until_s.keys() - usable:
+            del self._avoided_until_s[url]

@@ -1,0 +1,149 @@
+"""The client asks a primary of each key, and works as well when it cannot."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+
+import pytest
+from aiohttp import web
+
+from dynamo.client import routing
+from dynamo.client.client import Client
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import Key, encode_key
+from dynamo.errors import ConfigError, DynamoError
+from tests.cluster.harness import eventually
+from tests.unit.client.test_client import hangs_up, is_silent, node, says
+
+KEYS = [b"k%d" % number for number in range(16)]
+
+
+class Cluster:
+    """Scripted nodes a, b and c with four partitions."""
+
+    def __init__(self):
+        self.nodes = {}
+        self.epoch = 1
+        self.replicas = ["ab", "bc", "ca", "ac"]
+        self.advertised = {}
+        self.instead = {}  # by node or path
+        self.fetches = 0
+        self.asked = []
+
+    def urls(self, names="abc"):
+        return [self.nodes[name].url for name in names]
+
+    async def answer(self, name, request):
+        is_fetch = request.path == "/admin/placement"
+        self.fetches += is_fetch
+        if instead := self.instead.get(name) or self.instead.get(request.path):
+            return await instead(request)
+        if is_fetch:
+            table = {"node": name, "epoch": self.epoch, "moving": 0, "members": self.advertised}
+            return web.json_response({**table, "replicas": [*map(list, self.replicas)]})
+        self.asked.append(name)
+        is_old = int(request.headers.get("X-Dynamo-Epoch", self.epoch)) < self.epoch
+        headers = {"X-Dynamo-Epoch": str(self.epoch)} if is_old else {}
+        return web.Response(status=204, headers=headers)
+
+    async def written_through(self, client):
+        self.asked = []
+        for key in KEYS:
+            await client.bucket("b").put(key, b"v")
+        return self.asked
+
+    async def until_direct(self, client, among="abc"):
+        partitions = [Ring(4).partition_of(encode_key(Key(b"default", b"b", key))) for key in KEYS]
+        best = [next(name for name in self.replicas[p] if name in among) for p in partitions]
+
+        async def is_direct():
+            return await self.written_through(client) == best
+
+        await eventually(is_direct, within_s=10, what="each write goes to the first primary")
+
+
+@pytest.fixture
+async def cluster():
+    made = Cluster()
+    async with AsyncExitStack() as stack:
+        for name in "abc":
+            made.nodes[name] = await stack.enter_async_context(node(partial(made.answer, name)))
+            made.advertised[name] = made.nodes[name].url.removeprefix("http://")
+        yield made
+
+
+async def test_the_placement_is_fetched_once_and_again_when_it_is_old(cluster, monkeypatch):
+    monkeypatch.setattr(routing, "FETCH_PAUSE_S", 0.3)
+    async with Client(cluster.urls()) as client:
+        await cluster.until_direct(client)
+        assert cluster.fetches == 1
+        cluster.epoch, cluster.replicas = 2, ["cb", "ab", "ba", "bc"]
+        await cluster.until_direct(client)
+        assert cluster.fetches == 2
+
+
+async def test_an_address_that_was_not_given_is_not_used(cluster):
+    async with Client(cluster.urls("ab")) as client:
+        await cluster.until_direct(client, among="ab")
+    assert cluster.nodes["c"].requests == []
+
+
+async def test_all_members_are_used_if_that_is_wanted_and_may_fail(cluster):
+    async with Client(cluster.urls("a"), all_members=True) as client:
+        await cluster.until_direct(client)
+        cluster.instead["b"] = hangs_up
+        cluster.instead["a"] = cluster.instead["c"] = says(404, b"not found\n")
+        for key in KEYS:
+            assert (await client.bucket("b").get(key)).value is None
+
+
+async def test_endpoints_with_other_addresses_than_advertised_are_asked_who_they_are(cluster):
+    cluster.advertised = {name: f"[{name}" for name in "abc"}
+    async with Client(cluster.urls()) as client:
+        await cluster.until_direct(client)
+    assert cluster.fetches == 3
+
+
+@pytest.mark.parametrize(
+    ("names", "direct", "epoch"), [("a", True, 1), ("ab", False, 1), ("ab", True, 0)]
+)
+async def test_nothing_is_fetched_without_a_choice_or_without_epochs(cluster, names, direct, epoch):
+    cluster.epoch = epoch
+    async with Client(cluster.urls(names), direct=direct) as client:
+        assert "".join(await cluster.written_through(client)) == (names * 16)[:16]
+    assert cluster.fetches == 0
+
+
+NO_PARTITIONS = b'{"node": "a", "epoch": 1, "moving": 0, "members": {}, "replicas": []}'
+
+
+@pytest.mark.parametrize(
+    "answer", [is_silent, hangs_up, says(404), says(200, b"{}"), says(200, NO_PARTITIONS)]
+)
+async def test_a_fetch_that_fails_disturbs_no_request_and_is_not_repeated_at_once(cluster, answer):
+    cluster.instead["/admin/placement"] = answer
+    async with asyncio.timeout(4), Client(cluster.urls("ab")) as client:
+        assert "".join(await cluster.written_through(client)) == "ab" * 8
+    assert 1 <= cluster.fetches <= 2
+
+
+@pytest.mark.parametrize("epoch", ["x", "-1", "9" * 5000])
+async def test_a_malformed_epoch_is_ignored(cluster, epoch):
+    cluster.instead["a"] = cluster.instead["b"] = says(204, X_Dynamo_Epoch=epoch)
+    async with Client(cluster.urls("ab")) as client:
+        await cluster.written_through(client)
+    assert cluster.fetches == 0
+
+
+async def test_a_primary_that_answers_pings_and_fails_writes_fails_only_one(cluster):
+    async with Client(cluster.urls()) as client:
+        await cluster.until_direct(client)
+        cluster.instead["a"] = says(500)
+        with pytest.raises(DynamoError):
+            await cluster.written_through(client)
+        await cluster.until_direct(client, among="bc")
+
+
+def test_members_are_not_asked_in_plain_text_by_a_client_that_was_given_https():
+    with pytest.raises(ConfigError):
+        Client(["https://127.0.0.1:14000"], all_members=True)
