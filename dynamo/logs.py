@@ -24,9 +24,8 @@ def log_to_stderr(node_id: NodeId, level: LogLevel, form: LogFormat) -> None:
     root = logging.getLogger()
     root.handlers = [handler]
     root.setLevel(level.upper())
-    # asyncio logs its selector at DEBUG, and aiohttp every request at INFO.
+    # asyncio logs its selector at DEBUG.
     logging.getLogger("asyncio").setLevel(logging.WARNING)
-    logging.getLogger("aiohttp").setLevel(logging.WARNING)
 
 
 class TextFormatter(logging.Formatter):

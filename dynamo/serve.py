@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
 from dynamo.errors import StartupError
-from dynamo.http.aiohttp_server.server import HttpServer
+from dynamo.http.server.server import HttpServer
 from dynamo.local.ports import require_free
 from dynamo.logs import log_to_stderr
 from dynamo.node.node import Node

@@ -1,10 +1,9 @@
 """The HTTP interface of a node: Riak KV's API, and reports for operators.
 
-    aiohttp_server/   reads requests and sends answers
+    server/           reads requests and sends answers
     dispatcher.py     admits requests, turns errors into answers, bounds the memory of answers
     router.py         finds the handler for a path (`routes.py`) and a method
     resources/        the handlers
 
-To add a path, extend `routes.py`, the table in `router.py`, and `openapi/operations/`. To add a
-server, let it read a `request.Request`, await `Dispatcher.answer`, and send the `reply.Reply`.
+To add a path, extend `routes.py`, the table in `router.py`, and `openapi/operations/`.
 """

@@ -1,7 +1,7 @@
-"""What happens to every request, whichever server read it: admission, handler, errors, limits.
+"""What happens to every request: admission, handler, errors, limits.
 
-A server reads a `Request`, awaits `Dispatcher.answer`, and sends what that returns. The aiohttp
-server is one. The body of a request must raise the errors that `flow/bodies.py` names.
+A connection reads a `Request`, calls `Dispatcher.admit`, awaits `Dispatcher.answer`, and sends what
+that returns.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from dynamo.http.flow.compression import Compressor
 from dynamo.http.flow.large_answers import LARGE_BYTES, LargeAnswers
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.render import http_date
-from dynamo.http.reply import Reply, Stream, text, to_bytes
+from dynamo.http.reply import Reply, Stream, text
 from dynamo.http.request import Request
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.router import Router
@@ -69,7 +69,7 @@ class Dispatcher:
         self._compressor = Compressor()
         self._date_s = -1
         self._date_lines = ""
-        self._refusals: dict[str, bytes] = {}
+        self._refusals: dict[tuple[str, bool], Reply] = {}
         self._beat: asyncio.TimerHandle | None = None
         self._beaten_s = 0.0
 
@@ -128,26 +128,17 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    async def answer(
-        self, request: Request, *, is_admitted: bool = False
-    ) -> tuple[Reply | Stream, OnSent | None]:
-        """Answer a request.
-
-        Args:
-            request: what is asked.
-            is_admitted: whether `admission.begin` was called for it.
+    async def answer(self, request: Request) -> tuple[Reply | Stream, OnSent | None]:
+        """Answer a request that was admitted.
 
         Returns:
             The answer, and what to call once it is sent.
         """
-        self._requests += 1
-        if not is_admitted:
-            if self._is_refused(request):
-                self._count_shed(request.method)
-                return self._refusal(request.method), None
-            self.admission.begin()
         try:
-            reply = await self._reply(request)
+            try:
+                reply = await self._router.reply(request)
+            except Exception as error:
+                reply = self.error_reply(error, request.method)
             if (
                 type(reply) is Reply
                 and (size := len(reply.body)) > LARGE_BYTES
@@ -162,16 +153,6 @@ class Dispatcher:
             return reply, None
         finally:
             self.admission.end()
-
-    async def _reply(self, request: Request) -> Reply | Stream:
-        try:
-            return await self._router.reply(request)
-        except DynamoError as error:
-            return self.error_reply(error, request.method)
-        except Exception:
-            log.exception("a handler failed", extra={"method": request.method})
-            self._failures += 1
-            return failed(request.method, text(500, "internal error\n"), None)
 
     async def _large_answer(
         self, request: Request, reply: Reply | Stream, size: int
@@ -198,14 +179,20 @@ class Dispatcher:
         except Overloaded as error:
             return self.error_reply(error, request.method), None
         try:
-            reply = await self._reply(request)
+            reply = await self._router.reply(request)
+        except Exception as error:
+            reply = self.error_reply(error, request.method)
         except BaseException:
             self.large_answers.release(size)
             raise
         return await self._large_answer(request, reply, size)
 
-    def error_reply(self, error: DynamoError, method: str) -> Reply:
+    def error_reply(self, error: Exception, method: str) -> Reply:
         """The answer to a request that ended with `error`, which is counted and logged."""
+        if not isinstance(error, DynamoError):
+            log.error("a handler failed", exc_info=error, extra={"method": method})
+            self._failures += 1
+            return failed(method, text(500, "internal error\n"), None)
         reply = reply_to(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused += 1
@@ -228,36 +215,35 @@ class Dispatcher:
         now_s = self._node.wall_ms() // 1000
         if now_s != self._date_s:
             self._date_s = now_s
-            self._refusals.clear()
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
         return self._date_lines
 
-    # -- refusals --------------------------------------------------------------------------------
+    # -- admission -------------------------------------------------------------------------------
 
-    def refusal_bytes(self, method: str) -> bytes:
-        """The whole answer to a request for data that was refused before it was parsed."""
+    def admit(self, request: Request) -> Reply | None:
+        """Refuse a request; or return None, and then `answer` or `admission.end` must follow."""
         self._requests += 1
-        self._count_shed(method)
-        date_lines = self.date_lines()
-        refusal = self._refusals.get(method)
-        if refusal is None:
-            refusal = self._refusals[method] = to_bytes(method, self._refusal(method), date_lines)
-        return refusal
+        admission = self.admission
+        if admission.is_closed:
+            is_full = admission.is_full
+            if is_full or request.raw_path.startswith(DATA_PATHS):
+                return self._refuse(request.method, is_full)
+        admission.begin()
+        return None
 
-    def _is_refused(self, request: Request) -> bool:
-        if self.admission.is_full:
-            return True
-        return self.admission.is_closed and request.raw_path.startswith(DATA_PATHS)
-
-    def _count_shed(self, method: str) -> None:
+    def _refuse(self, method: str, is_full: bool) -> Reply:
         self._refused += 1
         self._shed += 1
         if method not in WRITING:
             self._shed_reads += 1
+        refusal = self._refusals.get((method, is_full))
+        if refusal is None:
+            refusal = self._refusals[method, is_full] = self._refusal(method)
+        return refusal
 
     def _refusal(self, method: str) -> Reply:
         if self.admission.is_full:
-            reason = f"{self.admission.in_flight} requests are in flight, which is the limit\n"
+            reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:
             reason = f"requests would wait longer than {self._node.config.queue_s_max:g} s here\n"
         return failed(method, text(503, reason), None)

@@ -81,13 +81,6 @@ STATUS_LINES: Final = {
 }
 
 
-def to_bytes(method: str, reply: Reply, date_lines: str) -> bytes:
-    """All bytes of an answer with a body, for a client of HTTP/1.1 whose connection stays open."""
-    status, head, body, _ = reply
-    lines = f"{STATUS_LINES[status]}{head}Content-Length: {len(body)}\r\n{date_lines}\r\n"
-    return lines.encode("utf-8", "surrogateescape") + (b"" if method == "HEAD" else body)
-
-
 NO_PATH = page(404)
 NOT_ACCEPTABLE = page(406)
 CONFLICT = page(409)

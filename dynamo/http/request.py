@@ -1,8 +1,9 @@
-"""A request as handlers see it, whichever server read it."""
+"""A request as handlers see it."""
 
-import asyncio
 from collections.abc import Mapping
 from typing import Protocol
+
+import msgspec
 
 
 class Body(Protocol):
@@ -17,25 +18,31 @@ class Body(Protocol):
         ...
 
     async def readany(self) -> bytes:
-        """The next piece; empty at the end."""
+        """The next piece; empty at the end. A client that expects `100 Continue` is sent that.
+
+        Raises:
+            ConnectionError: the rest cannot be read.
+        """
         ...
 
 
-class Request(Protocol):
-    """One request; aiohttp's `BaseRequest` is one.
+class Request(msgspec.Struct):
+    """One request.
 
-    Header names are compared without regard to case, and each name occurs once.
+    Attributes:
+        raw_path: with the query, not decoded.
+        headers: names are compared without regard to case, and each name occurs once.
+        content_length: None if it is not announced.
+        keeps_alive: whether the client may send another request on the connection.
+        is_http_1_0: or older; such a client knows no chunks.
+        large_head_bytes: what its head adds to the memory of large heads.
     """
 
-    @property
-    def method(self) -> str: ...
-    @property
-    def raw_path(self) -> str: ...
-    @property
-    def headers(self) -> Mapping[str, str]: ...
-    @property
-    def content(self) -> Body: ...
-    @property
-    def content_length(self) -> int | None: ...
-    @property
-    def transport(self) -> asyncio.Transport | None: ...
+    method: str
+    raw_path: str
+    headers: Mapping[str, str]
+    content: Body
+    content_length: int | None = None
+    keeps_alive: bool = True
+    is_http_1_0: bool = False
+    large_head_bytes: int = 0

@@ -12,9 +12,9 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-from dynamo.http.aiohttp_server.server import HttpServer
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.server_info import ServerInfo
+from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options, World

@@ -66,11 +66,6 @@ class Admission:
         self._capacity_per_s = 0.0
 
     @property
-    def is_busy(self) -> bool:
-        """Whether a request may have to be refused, so that it pays to check before parsing it."""
-        return self.limit < self.in_flight_max or self.in_flight >= self.limit
-
-    @property
     def is_closed(self) -> bool:
         """Whether requests for data are refused."""
         return self.in_flight >= self.limit
@@ -83,7 +78,8 @@ class Admission:
     def begin(self) -> None:
         """Count a request that was admitted."""
         self.in_flight += 1
-        self._peak = max(self._peak, self.in_flight)
+        if self.in_flight > self._peak:
+            self._peak = self.in_flight
 
     def end(self) -> None:
         """Count the end of an admitted request, whether it succeeded or not."""

@@ -3,8 +3,6 @@
 import asyncio
 from math import inf
 
-from aiohttp.web import RequestPayloadError
-
 from dynamo.errors import Overloaded
 from dynamo.http.reply import Reply, text
 from dynamo.http.request import Request
@@ -46,15 +44,13 @@ class BodyReader:
             return self._too_large(announced)
         if announced is not None and self._reading_bytes + announced > self._reading_bytes_max:
             raise self._overloaded()
-        if request.headers.get("Expect", "").lower() == "100-continue" and request.transport:
-            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         body_s_max = min(within_s, BODY_S_MAX)
         try:
             async with asyncio.timeout(body_s_max):
                 return await self._collect(request)
         except TimeoutError:
             return text(408, f"no whole body within {body_s_max:g} s\n")._replace(close=True)
-        except (ConnectionError, RequestPayloadError):
+        except ConnectionError:
             return text(400, "the body ended early\n")._replace(close=True)
 
     async def _collect(self, request: Request) -> bytes | Reply:

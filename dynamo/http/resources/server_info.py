@@ -81,7 +81,7 @@ _VERSIONS: Final = {
     "riak_core_version": RIAK_VERSION,
     "riak_kv_version": RIAK_VERSION,
     "dynamo_version": VERSION,
-    **{f"{name}_version": version(name) for name in ("aiohttp", "lmdb")},
+    **{f"{name}_version": version(name) for name in ("aiohttp", "httptools", "lmdb")},
     "python_version": sys.version.partition(" ")[0],
 }
 

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
-from dynamo.http.aiohttp_server.server import HttpServer
+from dynamo.http.server.server import HttpServer
 
 PLAIN = {"Content-Type": "text/plain"}
 

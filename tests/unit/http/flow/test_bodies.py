@@ -10,13 +10,9 @@ from dynamo.http.reply import Reply
 class Arriving:
     """A body on its way, and the request it belongs to."""
 
-    headers: dict[str, str]
-    transport = None
-
     def __init__(self, announced):
         self.content = self
         self.content_length = announced
-        self.headers = {}
         self.wanted = asyncio.Event()
         self.pieces = asyncio.Queue()
 

@@ -3,15 +3,13 @@
 import asyncio
 import gc
 import socket
-import sys
+import tracemalloc
 from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
 from dynamo.core.figures import named
 from dynamo.errors import Overloaded
-from dynamo.http.aiohttp_server import server as server_module
-from dynamo.http.aiohttp_server.response import Response
 from dynamo.http.flow import large_answers
 from dynamo.http.flow.large_answers import LargeAnswers
 from tests.unit.http.nodes import running, until
@@ -139,18 +137,14 @@ async def test_who_comes_later_does_not_overtake(monkeypatch):
     assert room.reserved_bytes == 100
 
 
-async def test_an_idle_connection_does_not_hold_what_was_sent_on_it(
-    monkeypatch,
-):
-    answers = []
-
-    def noted(*args):
-        answers.append(Response(*args))
-        return answers[-1]
-
-    monkeypatch.setattr(server_module, "Response", noted)
+async def test_an_idle_connection_does_not_hold_what_was_sent_on_it():
     async with holding(room_for=1) as (server, talk):
-        assert (await talk.get(K)).body == BODY
-        await until(lambda: reserved(server) == 0)
-        held = [part for answer in answers for part in gc.get_referents(answer)]
-        assert all(sys.getsizeof(part) < 2**20 for part in held if isinstance(part, bytes | tuple))
+        tracemalloc.start()
+        try:
+            assert (await talk.get(K)).status == 200
+            await until(lambda: reserved(server) == 0)
+            gc.collect()
+            held_bytes, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert held_bytes < len(BODY) / 4

@@ -6,10 +6,9 @@ import pytest
 
 from dynamo.core.figures import named
 from dynamo.errors import StartupError
-from dynamo.http.aiohttp_server import connections, response
-from dynamo.http.aiohttp_server import server as server_module
-from dynamo.http.aiohttp_server.server import HttpServer
 from dynamo.http.flow import bodies
+from dynamo.http.server import clients, connection, sender
+from dynamo.http.server.server import HttpServer
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import PLAIN, connected, serving, talking
@@ -22,7 +21,7 @@ UNFINISHED = f"{HEAD}Content-Length: 9\r\n\r\nx".encode()
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     """Nobody waits here for the rest of a body that nobody wants."""
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.01)
+    monkeypatch.setattr(connection, "UNREAD_S_MAX", 0.01)
 
 
 # -- which handler -------------------------------------------------------------------------------
@@ -190,7 +189,33 @@ async def test_a_client_may_wait_for_leave_to_send_its_body(talk):
 async def test_a_client_that_waits_is_not_asked_for_a_body_nobody_wants(talk):
     head = f"PUT {K}?r=x HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nExpect: 100-continue\r\n"
     talk.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
+    told = await talk.hear()
+    assert (told.status, told.headers["connection"]) == (400, "close")
+
+
+async def test_a_large_body_that_nobody_wants_is_skipped(talk, monkeypatch):
+    monkeypatch.setattr(connection, "UNREAD_S_MAX", 600.0)
+    assert (await talk.put(f"{K}?w=x", bytes(3_000_000))).status == 400
+    assert (await talk.get(K)).status == 404
+
+
+async def test_a_body_that_breaks_while_it_is_read_is_a_bad_request(talk):
+    talk.writer.write(f"{HEAD}Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n".encode())
+    assert (await talk.hear()).status == 100
+    talk.writer.write(b"3\r\nabc\r\nzz\r\n")
     assert (await talk.hear()).status == 400
+    assert await talk.reader.read() == b""
+
+
+async def test_input_behind_a_request_at_work_stays_with_its_sender(node, talk):
+    reads = HeldReads(node)
+    put = f"{HEAD}Content-Length: {2**20}\r\n\r\n".encode() + bytes(2**20)
+    talk.writer.write(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode() + put * 24)
+    for _ in range(1000):  # turns of the loop; a hundred would read it all
+        await asyncio.sleep(0)
+    assert talk.writer.transport.get_write_buffer_size() > 2**23
+    reads.let_go.set()
+    assert [(await talk.hear()).status for _ in range(25)] == [404] + [204] * 24
 
 
 async def test_a_body_that_does_not_come_ends_the_connection(
@@ -215,8 +240,8 @@ async def test_a_client_that_leaves_in_the_middle_of_a_body_harms_nobody(node, c
 
 async def test_a_client_that_does_not_read_is_cut_off(monkeypatch):
     cut_off = asyncio.Event()
-    monkeypatch.setattr(response, "SEND_S_MAX", 0.01)
-    monkeypatch.setattr(response.log, "info", lambda *_, **__: cut_off.set())
+    monkeypatch.setattr(sender, "SEND_S_MAX", 0.01)
+    monkeypatch.setattr(sender.log, "info", lambda *_, **__: cut_off.set())
     async with running(object_bytes_max=2**26) as node, serving(node) as server:
         async with connected(server) as talk:
             await talk.put(K, bytes(2**25))
@@ -322,9 +347,7 @@ async def test_a_server_that_never_started_can_be_stopped(node):
 
 
 async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch):
-    monkeypatch.setattr(
-        server_module, "STOP_S_MAX", 600.0
-    )  # so nothing here ends because time ran out
+    monkeypatch.setattr(clients, "STOP_S_MAX", 600.0)  # so nothing here ends because time ran out
     reads = HeldReads(node)
     async with (
         serving(node) as server,
@@ -335,6 +358,7 @@ async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch)
         waiting = asyncio.create_task(talk.get(K))
         await until(lambda: reads.waiting)
         stopping = asyncio.create_task(server.stop())
+        assert (await idle.hear()).status == 503
         assert await idle.reader.read() == b""
         reads.let_go.set()
         assert (await waiting).status == 404
@@ -342,7 +366,7 @@ async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch)
 
 
 async def test_a_request_that_does_not_end_is_cut_off(node, monkeypatch):
-    monkeypatch.setattr(server_module, "STOP_S_MAX", 0.02)
+    monkeypatch.setattr(clients, "STOP_S_MAX", 0.02)
     reads = HeldReads(node)
     async with serving(node) as server, connected(server) as talk:
         waiting = asyncio.create_task(talk.get(K))
@@ -354,7 +378,7 @@ async def test_a_request_that_does_not_end_is_cut_off(node, monkeypatch):
 
 
 async def test_an_idle_connection_is_closed(node, monkeypatch):
-    monkeypatch.setattr(connections, "IDLE_S_MAX", 0.02)
+    monkeypatch.setattr(connection, "IDLE_S_MAX", 0.02)
     async with talking(node) as talk:
         await talk.get("/ping")
         assert await talk.reader.read() == b""

@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from dynamo.http.aiohttp_server import connections
-from dynamo.http.aiohttp_server.connections import HEAD_BYTES_COMMON, HEAD_BYTES_MAX
+from dynamo.http.server import connection, heads
+from dynamo.http.server.heads import HEAD_BYTES_COMMON, HEAD_BYTES_MAX
 from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import PLAIN, connected, serving, talking
 
@@ -19,7 +19,7 @@ READ_BYTES_MAX = 256 * 1024
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     """Nobody waits here for the rest of a request that is answered already."""
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.01)
+    monkeypatch.setattr(connection, "UNREAD_S_MAX", 0.01)
 
 
 def lines(size, name="X-Riak-Meta-M"):
@@ -42,7 +42,7 @@ async def server(node):
 
 def held(server):
     """Bytes of large heads."""
-    return server.connections.head_bytes
+    return server.connections.heads.held_bytes
 
 
 # -- one -----------------------------------------------------------------------------------------
@@ -68,14 +68,12 @@ async def test_small_pieces_of_a_head_add_up(talk):
     assert (await answer).status == 431
 
 
-async def test_a_head_of_nearly_the_largest_size_is_taken_and_its_connection_ends(server):
+async def test_a_head_of_nearly_the_largest_size_is_taken_and_not_kept(server):
     async with connected(server) as talk:
         large = lines(HEAD_BYTES_MAX - 1000)
         talk.writer.write(BEGINNING + large + b"Content-Length: 1\r\n\r\nx")
         told = await talk.hear()
-        # aiohttp holds a head until the next one comes, and nobody knows when that is.
-        assert (told.status, told.headers["connection"]) == (204, "close")
-        assert await talk.reader.read() == b""
+        assert (told.status, told.headers.get("connection")) == (204, None)
         await until(lambda: held(server) == 0)
 
 
@@ -135,7 +133,7 @@ async def test_unfinished_heads_of_all_connections_are_bounded_together(
     server,
     monkeypatch,
 ):
-    monkeypatch.setattr(connections, "HEADS_BYTES_MAX", 500_000)
+    monkeypatch.setattr(heads, "HEADS_BYTES_MAX", 500_000)
     async with AsyncExitStack() as stack:
         beginning = BEGINNING + lines(150_000)
         first = await _begin(stack, server, beginning)
@@ -156,7 +154,7 @@ async def test_unfinished_heads_of_all_connections_are_bounded_together(
 
 
 async def test_whole_heads_count_as_long_as_they_are_held(server, monkeypatch):
-    monkeypatch.setattr(connections, "HEADS_BYTES_MAX", 500_000)
+    monkeypatch.setattr(heads, "HEADS_BYTES_MAX", 500_000)
     async with AsyncExitStack() as stack:
         unfinished = BEGINNING + lines(150_000) + b"Content-Length: 2\r\n\r\nx"
         waiting = []
@@ -175,7 +173,7 @@ async def test_many_short_lines_count_for_more_than_their_bytes(
     server,
     monkeypatch,
 ):
-    monkeypatch.setattr(connections, "HEADS_BYTES_MAX", 600_000)
+    monkeypatch.setattr(heads, "HEADS_BYTES_MAX", 600_000)
     async with AsyncExitStack() as stack:
         many = BEGINNING + b"".join(b"a%d: x\r\n" % i for i in range(990))
         for i in (1, 2):

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dynamo.http import dispatcher
-from dynamo.http.aiohttp_server import connections
+from dynamo.http.server import connection as connection_module
 from dynamo.open_files import CLIENTS_MOST, Share
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import connected, serving
@@ -40,7 +40,7 @@ class Busy:
     async def connection(self, talk):
         """The server's end of the only connection, which waits for a request."""
         await talk.get("/buckets/b/props")
-        [connection] = self.server.connections.connections
+        [connection] = self.server.connections.open
         return connection
 
     def open(self):
@@ -61,7 +61,7 @@ class Busy:
 async def busy(monkeypatch, *, limit, clients=CLIENTS_MOST):
     """A server that takes `limit` requests at once."""
     monkeypatch.setattr(dispatcher, "BEAT_S", 3600.0)  # the limit stays as the test sets it
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.01)
+    monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 0.01)
     async with running() as node, serving(node, clients=clients) as server:
         there = Busy(server, HeldReads(node), limit)
         try:
@@ -130,7 +130,7 @@ async def test_no_more_are_let_in_than_fit_however_many_come_at_once(
 async def test_a_request_that_comes_in_two_reads_is_refused_as_one(monkeypatch, split):
     async with busy(monkeypatch, limit=0) as there:
         # The second half may come late on a busy machine, and is read all the same.
-        monkeypatch.setattr(connections, "UNREAD_S_MAX", 10.0)
+        monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 10.0)
         async with connected(there.server) as talk:
             for _ in range(2):
                 talk.writer.write(WHOLE_PUT[:split])
@@ -167,7 +167,10 @@ async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
         connection.connection_lost(None)
         assert there.figure("http_requests_in_flight") == 0
         await asyncio.sleep(0)
-        assert there.figure("http_requests") == 1
+        assert there.figure("http_requests_in_flight") == 0
+        async with connected(there.server) as other:
+            there.reads.let_go.set()
+            assert (await other.get(K)).status == 404
 
 
 async def test_the_rest_of_a_request_that_looks_like_another_is_not_taken_for_one(
@@ -211,7 +214,7 @@ async def test_a_named_timeout_runs_while_the_body_comes(node, talk, monkeypatch
 
 
 async def test_a_body_that_takes_longer_than_the_named_timeout_is_not_waited_for(talk, monkeypatch):
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.01)
+    monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 0.01)
     head = f"PUT {K}?timeout=20 HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
     talk.writer.write(f"{head}Content-Length: 2\r\n\r\nx".encode())
     assert (await talk.hear()).status == 408

@@ -1,1 +1,0 @@
-"""The HTTP server: aiohttp's low-level server, with bounds on heads and connections."""

@@ -1,0 +1,73 @@
+"""The body of a request, on its way from the parser to a handler."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+
+class ArrivingBody:
+    """A `request.Body` that the parser fills.
+
+    Attributes:
+        unread_bytes: arrived, and not read by the handler yet.
+        expects_continue: the client sends it only when it is told to.
+    """
+
+    __slots__ = (
+        "_is_broken",
+        "_is_whole",
+        "_on_wanted",
+        "_pieces",
+        "_waiter",
+        "expects_continue",
+        "unread_bytes",
+    )
+
+    def __init__(self, on_wanted: Callable[[], None], expects_continue: bool) -> None:
+        """`on_wanted` is called when the handler has read all that has arrived, and needs more."""
+        self.unread_bytes = 0
+        self.expects_continue = expects_continue
+        self._on_wanted = on_wanted
+        self._pieces: list[bytes] = []
+        self._is_whole = self._is_broken = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    def add(self, piece: bytes) -> None:
+        """More has arrived."""
+        self._pieces.append(piece)
+        self.unread_bytes += len(piece)
+        if self._waiter is not None:
+            self._wake(self._waiter)
+
+    def end(self, *, is_whole: bool) -> None:
+        """No more will arrive."""
+        self._is_whole, self._is_broken = is_whole, not is_whole
+        if self._waiter is not None:
+            self._wake(self._waiter)
+
+    def _wake(self, waiter: asyncio.Future[None]) -> None:
+        self._waiter = None
+        if not waiter.cancelled():
+            waiter.set_result(None)
+
+    def is_eof(self) -> bool:
+        return self._is_whole
+
+    def read_nowait(self) -> bytes:
+        arrived = b"".join(self._pieces)
+        self._pieces.clear()
+        self.unread_bytes = 0
+        return arrived
+
+    async def readany(self) -> bytes:
+        while not self.unread_bytes and not self._is_whole:
+            if self._is_broken:
+                raise ConnectionAbortedError("the rest of the body cannot be parsed")
+            waiter = self._waiter = asyncio.get_running_loop().create_future()
+            self._on_wanted()
+            await waiter
+        return self.read_nowait()
+
+
+NO_BODY: Final = ArrivingBody(lambda: None, expects_continue=False)
+NO_BODY.end(is_whole=True)

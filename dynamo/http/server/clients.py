@@ -1,0 +1,96 @@
+"""What the client connections of a server share: their bounds, and the stage of its shutdown."""
+
+import asyncio
+import logging
+import math
+from contextlib import suppress
+from typing import Final, Protocol
+
+from dynamo.http.server.heads import LargeHeads
+
+log = logging.getLogger(__name__)
+
+FULL_LOG_PAUSE_S: Final = 60.0
+"""Least time between two log lines about connections closed for being too many."""
+
+GRACE_S = 0.25
+"""How long a stopping node goes on serving connections that are open."""
+
+STOP_S_MAX = 4.0
+"""How long requests in flight may take to end after that."""
+
+
+class Client(Protocol):
+    """A connection, as far as a shutdown needs it."""
+
+    def advance(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+class Clients:
+    """All client connections.
+
+    Attributes:
+        open: the connections.
+        tasks: those of the connections, which end soon after them.
+        heads: the memory of their large heads.
+        turned_away: connections that were closed at once, as there were too many.
+        is_draining: the next answer on each connection is its last.
+        is_stopped: no further request is served.
+    """
+
+    def __init__(self, connections_max: int) -> None:
+        self.open: set[Client] = set()
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.heads = LargeHeads()
+        self.turned_away = 0
+        self.is_draining = False
+        self.is_stopped = False
+        self._connections_max = connections_max
+        self._full_logged_s = -math.inf
+        self._none_open = asyncio.Event()
+
+    def add(self, client: Client) -> bool:
+        """Take a new connection. Returns False, and counts and logs it, if there is no room."""
+        if len(self.open) < self._connections_max:
+            self.open.add(client)
+            self._none_open.clear()
+            return True
+        self.turned_away += 1
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._full_logged_s >= FULL_LOG_PAUSE_S:
+            self._full_logged_s = now_s
+            log.warning(
+                "too many client connections: new ones are closed",
+                extra={"limit": self._connections_max, "closed": self.turned_away},
+            )
+        return False
+
+    def remove(self, client: Client) -> None:
+        """Forget a connection that has ended."""
+        self.open.discard(client)
+        if not self.open:
+            self._none_open.set()
+
+    async def drain(self) -> None:
+        """End all connections, so that no client is left in doubt about a request.
+
+        A connection that is in use ends with an answer that says so. One that stays idle is sent a
+        definite 503 before it is closed, which answers a request that is on its way just then.
+        """
+        self.is_draining = True
+        await self._until_none_open(GRACE_S)
+        self.is_stopped = True
+        for client in tuple(self.open):
+            client.advance()
+        await self._until_none_open(STOP_S_MAX)
+        for client in tuple(self.open):
+            client.abort()
+        await self._until_none_open(GRACE_S)
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=GRACE_S)
+
+    async def _until_none_open(self, timeout_s: float) -> None:
+        if self.open:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._none_open.wait(), timeout_s)

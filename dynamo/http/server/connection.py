@@ -1,0 +1,267 @@
+"""One client connection: its requests are answered one at a time, in order.
+
+A request is admitted or refused in the callback that reads it, so a refusal needs no task. Handlers
+run in one task that lives as long as the connection, and is cancelled when the client disconnects.
+One timer bounds all waits between two requests; a request only moves its deadline.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Final, cast
+
+from dynamo.errors import NotReady, RequestError
+from dynamo.http.dispatcher import Dispatcher
+from dynamo.http.failures import reply_to
+from dynamo.http.reply import NOT_IMPLEMENTED, Reply, Stream, text
+from dynamo.http.request import Request
+from dynamo.http.server.body import ArrivingBody
+from dynamo.http.server.clients import Clients
+from dynamo.http.server.heads import Unreadable
+from dynamo.http.server.reader import RequestReader
+from dynamo.http.server.sender import Sender
+
+log = logging.getLogger(__name__)
+
+IDLE_S_MAX = 75.0
+"""How long a connection may be idle, or take to send the head of a request."""
+
+UNREAD_S_MAX = 1.0
+"""How long input that nobody wants is read, so that its sender gets to read the answer."""
+
+UNPARSED_BYTES_MAX: Final = 64 * 1024
+"""The socket is not read while more than this waits for the parser."""
+
+_CLOSE: Final = "Connection: close\r\n"
+_KEEP_ALIVE: Final = "Connection: keep-alive\r\n"
+_ANY_METHOD: Final = "PUT"  # a request that was not read may have been a write
+_STOPPING: Final = reply_to(NotReady("this node is stopping"), _ANY_METHOD)
+
+
+class Connection(asyncio.Protocol):
+    """Reads requests, has them answered, and sends the answers."""
+
+    _transport: asyncio.Transport
+    _sender: Sender
+    _timer: asyncio.TimerHandle
+
+    def __init__(self, dispatcher: Dispatcher, clients: Clients) -> None:
+        self._dispatcher = dispatcher
+        self._clients = clients
+        self._loop = asyncio.get_running_loop()
+        self._reader = RequestReader(clients.heads, self._on_body_wanted)
+        self._admitted: Request | None = None  # until the task takes it
+        self._is_busy = False  # from admission until the answer is sent
+        self._is_ending = False  # the last answer has begun
+        self._is_reading = True
+        self._unwanted: ArrivingBody | None = None  # of a request that is answered already
+        self._task: asyncio.Task[None] | None = None
+        self._wake: asyncio.Future[None] | None = None
+        self._deadline_s = self._loop.time() + IDLE_S_MAX
+
+    # -- called by asyncio -----------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._sender = Sender(self._transport)
+        self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+        if not self._clients.add(self):
+            self.abort()
+
+    def data_received(self, data: bytes) -> None:
+        self._reader.feed(data)
+        self.advance()
+
+    def pause_writing(self) -> None:
+        self._sender.pause()
+
+    def resume_writing(self) -> None:
+        self._sender.resume()
+        self._loop.call_soon(self.advance)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_ending = True
+        self._timer.cancel()
+        self._reader.close()
+        if self._admitted is not None:
+            self._dispatcher.admission.end()
+            self._clients.heads.release(self._admitted.large_head_bytes)
+        if self._task is not None:
+            self._task.cancel()
+        self._admitted = self._unwanted = self._task = self._wake = None
+        self._clients.remove(self)
+
+    # -- requests --------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        """Do whatever can be done now with the input that has arrived."""
+        reader = self._reader
+        while not self._is_busy and not self._is_ending and self._sender.resumed is None:
+            if self._unwanted is not None and not self._skip(self._unwanted):
+                break
+            if self._clients.is_stopped:
+                self._end_with(_STOPPING)
+            elif reader.requests:
+                self._begin(reader.requests.pop(0))
+            elif reader.unparsed:
+                # In the next turn, so that a long pipeline does not hold up other connections.
+                self._loop.call_soon(self.data_received, b"")
+                break
+            elif reader.error is not None:
+                self._end_with(self._reply_to_unread(reader.error))
+            else:
+                break
+        if reader.unparsed or not self._is_reading:
+            self._regulate_reading()
+
+    def _regulate_reading(self) -> None:
+        has_room = len(self._reader.unparsed) <= UNPARSED_BYTES_MAX
+        if has_room != self._is_reading and not self._transport.is_closing():
+            self._is_reading = has_room
+            if has_room:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
+    def _begin(self, request: Request) -> None:
+        refusal = self._dispatcher.admit(request)
+        if refusal is not None:
+            self._sender.send(request.method, refusal, self._last_lines(request, closes=False))
+            self._finish(request)
+            return
+        self._admitted = request
+        self._is_busy = True
+        if self._wake is not None:
+            self._wake.set_result(None)
+        else:
+            self._task = self._loop.create_task(self._serve(), name="client connection")
+            self._clients.tasks.add(self._task)
+            self._task.add_done_callback(self._clients.tasks.discard)
+
+    async def _serve(self) -> None:
+        sender = self._sender
+        while (request := self._admitted) is not None:
+            self._admitted = on_sent = None
+            try:
+                reply, on_sent = await self._dispatcher.answer(request)
+                if isinstance(reply, Reply):
+                    sender.send(request.method, reply, self._last_lines(request, reply.close))
+                else:
+                    await self._send_stream(request, reply)
+                del reply  # a connection that waits holds neither answer nor request
+                if sender.resumed is not None:
+                    await sender.drain()
+            except Exception:
+                log.exception("an answer failed", extra={"method": request.method})
+                self._is_ending = True
+            except asyncio.CancelledError:
+                self._is_ending = True
+                raise
+            finally:
+                if on_sent is not None:
+                    on_sent()
+                self._is_busy = False
+                self._finish(request)
+            del request
+            if self._is_ending:
+                return
+            wake = self._wake = self._loop.create_future()
+            self.advance()
+            await wake
+
+    async def _send_stream(self, request: Request, stream: Stream) -> None:
+        lines = self._last_lines(request, closes=request.is_http_1_0)
+        chunked = not request.is_http_1_0
+        await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
+
+    def _last_lines(self, request: Request, closes: bool) -> str:
+        """The header lines that end an answer's head. Decides whether the connection goes on."""
+        lines = self._dispatcher.common_lines(request)
+        reader = self._reader
+        if not request.content.is_eof():
+            # Nobody knows where the next request begins if the body is broken or held back.
+            closes = closes or reader.arriving is None or reader.arriving.expects_continue
+        if self._clients.is_draining and not reader.requests and not reader.unparsed:
+            closes = True
+        if closes or not request.keeps_alive:
+            self._is_ending = True
+            return lines + _CLOSE
+        return lines + _KEEP_ALIVE if request.is_http_1_0 else lines
+
+    def _finish(self, request: Request) -> None:
+        """A request is over; wait for what has to come next."""
+        if request.large_head_bytes:
+            self._clients.heads.release(request.large_head_bytes)
+        if self._is_ending:
+            self._end()
+        elif request.content.is_eof():
+            self._deadline_s = self._loop.time() + IDLE_S_MAX
+        elif self._reader.arriving is None:  # the body broke while the answer was sent
+            self._end()
+        else:
+            self._unwanted = self._reader.arriving
+            self._close_in(UNREAD_S_MAX)
+
+    def _reply_to_unread(self, error: RequestError) -> Reply:
+        if not isinstance(error, Unreadable):
+            return self._dispatcher.error_reply(error, _ANY_METHOD)
+        return NOT_IMPLEMENTED if error.status == 501 else text(error.status, f"{error}\n")
+
+    # -- bodies ----------------------------------------------------------------------------------
+
+    def _on_body_wanted(self) -> None:
+        body = self._reader.arriving
+        if body is not None and body.expects_continue:
+            body.expects_continue = False
+            self._sender.send_continue()
+        self.data_received(b"")
+
+    def _skip(self, body: ArrivingBody) -> bool:
+        """Drop what has arrived of a body that nobody wants. Returns whether that was all."""
+        body.read_nowait()
+        while self._reader.arriving is body and self._reader.unparsed:
+            self._reader.feed(b"")
+            body.read_nowait()
+        if body.is_eof():
+            self._unwanted = None
+            self._deadline_s = self._loop.time() + IDLE_S_MAX
+        return body.is_eof()
+
+    # -- the end ---------------------------------------------------------------------------------
+
+    def abort(self) -> None:
+        """Close the connection now, whatever is under way."""
+        self._transport.abort()
+
+    def _end_with(self, reply: Reply) -> None:
+        self._sender.send(_ANY_METHOD, reply, self._dispatcher.date_lines() + _CLOSE)
+        self._end()
+
+    def _end(self) -> None:
+        """Send no more, and drop input until the client closes its side (RFC 9112, 9.6).
+
+        A socket that is closed with unread input is reset, and the client may lose the last answer.
+        """
+        self._is_ending = True
+        self._reader.close()
+        if not self._transport.is_closing():
+            self._regulate_reading()
+            self._close_in(UNREAD_S_MAX)
+            with suppress(OSError):  # the client has reset the connection
+                self._transport.write_eof()
+
+    def _close_in(self, delay_s: float) -> None:
+        self._timer.cancel()
+        self._deadline_s = self._loop.time() + delay_s
+        self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        left_s = IDLE_S_MAX if self._is_busy else self._deadline_s - self._loop.time()
+        if left_s > 0:
+            self._close_in(left_s)
+        elif self._transport.is_closing():
+            self.abort()
+        else:
+            self._is_ending = True
+            self._close_in(IDLE_S_MAX)  # for a client that never reads the rest
+            self._transport.close()

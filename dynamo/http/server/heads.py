@@ -1,0 +1,152 @@
+"""Heads of requests: what their header lines say, and the bounds on them. Pure."""
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+from multidict import CIMultiDict
+
+from dynamo.errors import BadRequest, Overloaded
+
+HEADER_LINE_BYTES_MAX: Final = 64 * 1024
+"""Riak accepts 8 KiB. Its clients put all links into one line, and 300 links take 15 KiB."""
+
+HEADERS_MAX: Final = 1000
+
+HEAD_BYTES_MAX: Final = 256 * 1024
+
+HEAD_BYTES_COMMON: Final = 64 * 1024
+"""Heads that take up to this much memory are not counted."""
+
+HEADS_BYTES_MAX = 64 * 2**20
+"""Memory of all larger heads together."""
+
+LINE_BYTES: Final = 256
+"""Memory that a header line takes besides its own bytes."""
+
+_ONCE: Final = frozenset({"host", "content-type", "transfer-encoding"})
+"""Two of these make a request ambiguous. The parser refuses a second `Content-Length` itself."""
+
+Line = tuple[bytes, bytes]
+"""Name and value of a header."""
+
+
+class Unreadable(BadRequest):
+    """Bytes are no request, or too large for one.
+
+    Attributes:
+        status: of the answer.
+    """
+
+    def __init__(self, reason: str, status: int = 400) -> None:
+        super().__init__(reason)
+        self.status = status
+
+
+class Fields(msgspec.Struct, frozen=True):
+    """What the header lines of a request say."""
+
+    headers: Mapping[str, str]
+    content_length: int | None
+    has_body: bool
+    has_host: bool
+    expects_continue: bool
+
+
+def fields_of(lines: tuple[Line, ...]) -> Fields:
+    """Decode lines that the parser has accepted, and join those of the same name.
+
+    Raises:
+        Unreadable: a header that may occur once occurs twice.
+    """
+    headers: CIMultiDict[str] = CIMultiDict()
+    for raw_name, raw_value in lines:
+        name = raw_name.decode()
+        value = raw_value.rstrip(b" \t").decode("utf-8", "surrogateescape")
+        if name not in headers:
+            headers[name] = value
+        elif name.lower() in _ONCE:
+            raise Unreadable(f"not a request: it has {name} twice")
+        else:
+            headers[name] += f", {value}"
+    announced = headers.get("Content-Length")
+    # The parser allows more leading zeros than `int` does.
+    length = None if announced is None else int(announced.lstrip("0") or 0)
+    return Fields(
+        headers,
+        length,
+        bool(length) or "Transfer-Encoding" in headers,
+        "Host" in headers,
+        headers.get("Expect", "").lower() == "100-continue",
+    )
+
+
+cached_fields_of = lru_cache(maxsize=128)(fields_of)
+"""For short heads. A client sends the same lines with most of its requests."""
+
+
+def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
+    """Check a head, whole or not, of which `size_bytes` have arrived.
+
+    Raises:
+        Unreadable: it is too large.
+    """
+    if size_bytes > HEAD_BYTES_MAX:
+        raise Unreadable(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
+    if len(lines) > HEADERS_MAX:
+        raise Unreadable(f"a head has at most {HEADERS_MAX} header lines")
+    _check_line(len(target))
+
+
+def check_lines(lines: list[Line]) -> None:
+    """Check the header lines of a whole head.
+
+    Raises:
+        Unreadable: one is too long.
+    """
+    for name, value in lines:
+        _check_line(len(name) + len(value))
+
+
+def _check_line(size_bytes: int) -> None:
+    if size_bytes > HEADER_LINE_BYTES_MAX:
+        raise Unreadable(f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}")
+
+
+def check_url(target: str) -> None:
+    """Check the target of a request that is no plain path.
+
+    Raises:
+        Unreadable: it is no URL either.
+    """
+    try:
+        urlsplit(target)
+    except ValueError:
+        raise Unreadable("not a request: its target is no URL") from None
+
+
+class LargeHeads:
+    """Counts the memory of large heads, from their arrival until they are answered.
+
+    Attributes:
+        held_bytes: on all connections.
+    """
+
+    def __init__(self) -> None:
+        self.held_bytes = 0
+
+    def hold(self, size_bytes: int) -> None:
+        """Count more.
+
+        Raises:
+            Overloaded: there is no room; nothing was counted.
+        """
+        if self.held_bytes + size_bytes > HEADS_BYTES_MAX:
+            raise Overloaded(f"request heads take more than {HEADS_BYTES_MAX} bytes of memory")
+        self.held_bytes += size_bytes
+
+    def release(self, size_bytes: int) -> None:
+        """Count less."""
+        self.held_bytes -= size_bytes

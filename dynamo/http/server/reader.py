@@ -1,0 +1,231 @@
+"""Turns the bytes of one connection into requests. httptools (llhttp) decides what is valid HTTP.
+
+httptools has no bounds and reports no positions. So it gets its input in slices, and bounds are
+checked between them; they are exact to within one slice. Parsing stops while a request waits for
+its turn or a body for its handler, since bytes take less memory than the objects made of them.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+import httptools
+
+from dynamo.errors import RequestError
+from dynamo.http.request import Request
+from dynamo.http.server.body import NO_BODY, ArrivingBody
+from dynamo.http.server.heads import (
+    HEAD_BYTES_COMMON,
+    LINE_BYTES,
+    LargeHeads,
+    Line,
+    Unreadable,
+    cached_fields_of,
+    check_bounds,
+    check_lines,
+    check_url,
+    fields_of,
+)
+
+SLICE_BYTES: Final = 4096
+
+BODY_AHEAD_BYTES: Final = 64 * 1024
+"""How much of a body is parsed before its handler reads it."""
+
+_SHORT_LINES_MAX: Final = 32
+
+
+class RequestReader:
+    """Parses the requests of one connection.
+
+    Attributes:
+        requests: those with a whole head, in order. The connection takes them from here.
+        arriving: the body of the newest request, while it is not whole.
+        unparsed: bytes that have to wait; `feed` goes on with them.
+        error: why nothing behind `requests` can be read.
+    """
+
+    __slots__ = (
+        "_body_left_bytes",
+        "_head_bytes",
+        "_heads",
+        "_held_bytes",
+        "_lines",
+        "_on_wanted",
+        "_parser",
+        "_skipped_framing",
+        "_target",
+        "arriving",
+        "error",
+        "requests",
+        "unparsed",
+    )
+
+    def __init__(self, heads: LargeHeads, on_wanted: Callable[[], None]) -> None:
+        """`on_wanted` is called when a handler needs more of the body that is arriving."""
+        self.requests: list[Request] = []
+        self.arriving: ArrivingBody | None = None
+        self.unparsed = b""
+        self.error: RequestError | None = None
+        self._heads = heads
+        self._on_wanted = on_wanted
+        self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
+        self._target = b""
+        self._lines: list[Line] = []
+        # Parsed since the last head or piece of a body, so trailers of chunks are bounded as well.
+        self._head_bytes = 0
+        self._held_bytes = 0  # counted in `heads` for these
+        self._body_left_bytes = 0  # if its length is announced
+        self._skipped_framing = b""
+
+    def feed(self, data: bytes) -> None:
+        """Parse `unparsed` and then `data`, as far as there is demand."""
+        data = self.unparsed + data
+        at, end = 0, len(data)
+        while at < end and not self.requests and self._parser is not None:
+            size = SLICE_BYTES
+            if self.arriving is not None:
+                if self.arriving.unread_bytes >= BODY_AHEAD_BYTES:
+                    break
+                size = max(size, self._body_left_bytes)
+            piece = data[at : at + size]
+            self._head_bytes += len(piece)
+            try:
+                try:
+                    self._parser.feed_data(piece)
+                except httptools.HttpParserUpgrade as upgrade:
+                    size = upgrade.args[0]
+                    self._decline_upgrade()
+                if self._head_bytes or self._lines:
+                    self._hold_head()
+            except (httptools.HttpParserError, RequestError) as error:
+                self._fail(_reason(error))
+            at += size
+        self.unparsed = b"" if self._parser is None else data[at:]
+
+    def close(self) -> None:
+        """Drop all that was not taken, and ignore further input."""
+        self._stop_parsing()
+        while self.requests:
+            self._heads.release(self.requests.pop().large_head_bytes)
+
+    def _stop_parsing(self) -> None:
+        self._parser = None
+        self._on_wanted = _nothing  # breaks the reference cycle with the connection
+        self.arriving = None
+        self.unparsed = self._target = b""
+        self._drop_lines()
+
+    def _fail(self, error: RequestError) -> None:
+        self.error = error
+        if self.arriving is not None:
+            self.arriving.end(is_whole=False)
+            if self.requests:  # no handler has its request yet
+                self._heads.release(self.requests.pop().large_head_bytes)
+        self._stop_parsing()
+
+    def _hold_head(self) -> None:
+        """Check the head that is arriving, and count its memory if it is large."""
+        check_bounds(self._target, self._lines, self._head_bytes)
+        memory_bytes = self._head_bytes + LINE_BYTES * len(self._lines)
+        if memory_bytes > HEAD_BYTES_COMMON:
+            self._heads.hold(memory_bytes - self._held_bytes)
+            self._held_bytes = memory_bytes
+
+    def _drop_lines(self) -> None:
+        self._lines.clear()
+        self._heads.release(self._held_bytes)
+        self._head_bytes = self._held_bytes = 0
+
+    def _decline_upgrade(self) -> None:
+        """Go on with HTTP/1.1 behind a head that offers another protocol.
+
+        httptools skips the body of such a request, which Java's client and `curl --http2` send. A
+        head with nothing but the same framing makes it read that body.
+        """
+        self._parser = httptools.HttpRequestParser(self)
+        if framing := self._skipped_framing:
+            self._parser.feed_data(b"PUT / HTTP/1.1\r\n%b\r\n" % framing)
+
+    # -- called by the parser --------------------------------------------------------------------
+
+    def on_url(self, piece: bytes) -> None:
+        self._target += piece
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._lines.append((name, value))
+
+    def on_headers_complete(self) -> None:
+        parser, lines = self._parser, self._lines
+        assert parser is not None
+        if self._skipped_framing:
+            self._skipped_framing = self._target = b""
+            lines.clear()
+            return
+        if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
+            fields = cached_fields_of(tuple(lines))
+        else:
+            self._hold_head()
+            check_lines(lines)
+            fields = fields_of(tuple(lines))
+        target = self._target.decode("utf-8", "surrogateescape")
+        if target[0] != "/":
+            check_url(target)
+        is_http_1_0 = parser.get_http_version() < "1.1"
+        if not fields.has_host and not is_http_1_0:
+            raise Unreadable("not a request: it has no Host")
+        body = NO_BODY
+        if fields.has_body:
+            expects_continue = fields.expects_continue and not is_http_1_0
+            body = self.arriving = ArrivingBody(self._on_wanted, expects_continue)
+            self._body_left_bytes = fields.content_length or 0
+            if parser.should_upgrade():
+                self._skipped_framing = _framing(lines)
+        self.requests.append(
+            Request(
+                parser.get_method().decode(),
+                target,
+                fields.headers,
+                body,
+                fields.content_length,
+                parser.should_keep_alive(),
+                is_http_1_0,
+                self._held_bytes,
+            )
+        )
+        lines.clear()
+        self._target = b""
+        self._head_bytes = self._held_bytes = 0
+
+    def on_body(self, piece: bytes) -> None:
+        assert self.arriving is not None
+        self.arriving.add(piece)
+        self._body_left_bytes -= len(piece)
+        self._head_bytes = 0
+
+    def on_message_complete(self) -> None:
+        if self.arriving is not None and not self._skipped_framing:
+            self.arriving.end(is_whole=True)
+            self.arriving = None
+            if self._lines or self._held_bytes:  # trailers
+                self._drop_lines()
+
+
+def _nothing() -> None:
+    pass
+
+
+def _framing(lines: list[Line]) -> bytes:
+    """The header lines that say where a body ends."""
+    names = (b"content-length", b"transfer-encoding")
+    return b"".join([b"%b: %b\r\n" % line for line in lines if line[0].lower() in names])
+
+
+def _reason(error: BaseException) -> RequestError:
+    """What the client is told about an error of the parser or of its callbacks."""
+    if isinstance(error, httptools.HttpParserCallbackError):
+        error = error.__context__ or error
+    if isinstance(error, RequestError):
+        return error.with_traceback(None)  # its frames would keep the input in memory
+    if isinstance(error, httptools.HttpParserInvalidMethodError):
+        return Unreadable("not a request: no such method", 501)
+    return Unreadable(f"not a request: {error}")

@@ -1,0 +1,94 @@
+"""Sends the answers of one connection, no faster than its client reads them."""
+
+import asyncio
+import logging
+from contextlib import aclosing
+from typing import Final
+
+from dynamo.http.reply import STATUS_LINES, Reply, Stream
+
+log = logging.getLogger(__name__)
+
+SEND_S_MAX = 60.0
+"""How long a client may leave a piece of an answer unread before it is disconnected."""
+
+_COPIED_BYTES_MAX: Final = 64 * 1024  # up to here one write is cheaper than two
+
+_BODILESS: Final = frozenset({204, 304})
+
+
+class Sender:
+    """Writes to one transport. What is sent after that was closed is dropped.
+
+    Attributes:
+        resumed: None while the client keeps up; else it is set when the client has caught up.
+    """
+
+    __slots__ = ("_transport", "resumed")
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self.resumed: asyncio.Event | None = None
+
+    def pause(self) -> None:
+        """The transport's buffer is full."""
+        self.resumed = asyncio.Event()
+
+    def resume(self) -> None:
+        """The transport's buffer has room again."""
+        if self.resumed is not None:
+            self.resumed.set()
+            self.resumed = None
+
+    async def drain(self) -> None:
+        """Wait until the client has caught up, and disconnect it if that takes too long."""
+        if self.resumed is None:
+            return
+        try:
+            async with asyncio.timeout(SEND_S_MAX):
+                await self.resumed.wait()
+        except TimeoutError:
+            peer = self._transport.get_extra_info("peername")
+            log.info("client reads too slowly", extra={"peer": peer and peer[0]})
+            self._transport.abort()
+
+    def send_continue(self) -> None:
+        """Ask the client for the body that it holds back."""
+        self._write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def send(self, method: str, reply: Reply, lines: str) -> None:
+        """Send a whole answer, with `lines` behind its own header lines."""
+        status, body = reply.status, reply.body
+        if status in _BODILESS:
+            head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""
+        else:
+            head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {len(body)}\r\n{lines}\r\n"
+            if method == "HEAD":
+                body = b""
+        encoded = head.encode("utf-8", "surrogateescape")
+        if len(body) > _COPIED_BYTES_MAX:
+            self._write(encoded)
+            self._write(body)
+        else:
+            self._write(encoded + body)
+
+    async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
+        """Send an answer of unknown length. If it is not `chunked`, the connection must end."""
+        async with aclosing(stream.chunks):
+            framing = "Transfer-Encoding: chunked\r\n" if chunked else ""
+            head = f"{STATUS_LINES[200]}{stream.head}{framing}{lines}\r\n"
+            self._write(head.encode("utf-8", "surrogateescape"))
+            if method == "HEAD":
+                return
+            async for chunk in stream.chunks:
+                if self._transport.is_closing():
+                    return
+                if chunk:  # an empty one would end the answer
+                    self._write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
+                await self.drain()
+            if chunked:
+                self._write(b"0\r\n\r\n")
+
+    def _write(self, data: bytes) -> None:
+        if not self._transport.is_closing():
+            self._transport.write(data)
