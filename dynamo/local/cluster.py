@@ -157,6 +157,17 @@ class LocalCluster:
         await self._start(added)
         return added
 
+    async def connected(self, timeout_s: float = READY_S_MAX) -> None:
+        """Wait until all nodes that serve reach each other.
+
+        Raises:
+            TimeoutError: not in time.
+        """
+        serving = self._serving()
+        async with asyncio.timeout(timeout_s):
+            for node in serving:
+                await until_connected(node, {peer.node_id for peer in serving})
+
     async def settled(self, timeout_s: float = SETTLED_S_MAX) -> None:
         """Wait until nothing moves, leaving nodes have ended, and all that serve are members.
 
@@ -218,11 +229,8 @@ class LocalCluster:
         for node_id, failure in failures.items():
             if node_id in self.nodes:
                 raise failure
-        serving = self._serving()
         with suppress(TimeoutError):  # the chaos lab may have cut connections on purpose
-            async with asyncio.timeout(CONNECTED_S_MAX):
-                for node in serving:
-                    await until_connected(node, {peer.node_id for peer in serving})
+            await self.connected(CONNECTED_S_MAX)
 
     def _prepare(self) -> None:
         assert self._directory is None, "the cluster runs already"

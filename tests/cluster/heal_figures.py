@@ -12,7 +12,6 @@ otherwise makes the figures worthless.
 import argparse
 import asyncio
 import json
-import sys
 import tempfile
 import time
 from collections.abc import Mapping
@@ -21,6 +20,7 @@ from pathlib import Path
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
+from tests.cluster.figures import bench, tell
 from tests.cluster.harness import free_base_port
 from tests.cluster.relays import Mesh
 
@@ -45,44 +45,31 @@ async def main() -> None:
             _say("quiet", await _bench(cluster, options.rate, QUIET_S))
             await mesh.cut([["n1", "n2"], ["n3", "n4", "n5"]])
             _say("cut", await _bench(cluster, options.rate, options.cut_s))
-            _tell(f"hints held at the heal: {await _sum(cluster, 'hints_held')}")
+            tell(f"hints held at the heal: {await _sum(cluster, 'hints_held')}")
             await mesh.heal()
             healed_s = time.monotonic()
             async with asyncio.TaskGroup() as group:
-                bench = group.create_task(_bench(cluster, options.rate, HEALING_S))
+                load = group.create_task(_bench(cluster, options.rate, HEALING_S))
                 emptied = group.create_task(_until_no_hints(cluster, healed_s))
-            _tell(f"no hint left after {emptied.result():.1f} s")
-            _say("healing", bench.result())
-            _tell(f"all replicas equal after {await _until_equal(cluster, healed_s):.1f} s")
+            tell(f"no hint left after {emptied.result():.1f} s")
+            _say("healing", load.result())
+            tell(f"all replicas equal after {await _until_equal(cluster, healed_s):.1f} s")
             for figure in ("hints_delivered", "exchange_keys_pushed", "exchange_keys_pulled"):
-                _tell(f"{figure}: {await _sum(cluster, f'{figure}_total')}")
+                tell(f"{figure}: {await _sum(cluster, f'{figure}_total')}")
     await mesh.close()
 
 
 async def _bench(
     cluster: LocalCluster, rate: float, duration_s: float, *, preload: bool = False
 ) -> Mapping[str, object]:
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "dynamo", "bench", "--json", "-"),
-        *("--node", ",".join(cluster.urls), "--rate", str(rate), "--timeout-s", "5"),
-        *("--duration-s", str(duration_s), "--warmup-s", "0"),
-        "--preload" if preload else "--no-preload",
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
+    flag = "--preload" if preload else "--no-preload"
+    return await bench(
+        cluster.urls, flag, rate=rate, timeout_s=5, duration_s=duration_s, warmup_s=0
     )
-    async with asyncio.timeout(duration_s + 120):
-        out, _ = await process.communicate()
-    result: Mapping[str, object] = json.loads(out)
-    return result
-
-
-def _tell(line: str) -> None:
-    sys.stdout.write(f"{line}\n")
-    sys.stdout.flush()
 
 
 def _say(phase: str, result: Mapping[str, object]) -> None:
-    _tell(f"{phase}: {json.dumps(result.get('result', result))}")
+    tell(f"{phase}: {json.dumps(result)}")
 
 
 async def _sum(cluster: LocalCluster, figure: str) -> int:
