@@ -43,7 +43,7 @@ class Commands(click.Group):
     """All commands. A `DynamoError` becomes a message on standard error and exit status 1."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*super().list_commands(ctx), "bench", "bucket-type", "config"])
+        return sorted([*super().list_commands(ctx), "bench", "bucket-type", "cluster", "config"])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name == "bench":
@@ -54,6 +54,10 @@ class Commands(click.Group):
             from dynamo.commands.bucket_type import bucket_type
 
             return bucket_type
+        if cmd_name == "cluster":
+            from dynamo.commands.cluster import cluster
+
+            return cluster
         if cmd_name == "config":
             from dynamo.commands.samples import config
 
@@ -557,6 +561,8 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
     Use this for a machine that is gone. Other nodes take over its partitions and copy them from the
     remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
     node_id and an empty data directory.
+
+    This needs no majority, and does not check what is lost; `dynamo cluster change --dead` does.
     """
     from dynamo.commands.operate import remove as ask
 

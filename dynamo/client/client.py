@@ -11,7 +11,7 @@ repeating the request is unsafe.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from types import TracebackType
 from typing import Self
 from urllib.parse import quote
@@ -158,6 +158,42 @@ class Client:
     async def cluster(self) -> JsonObject:
         """The share of each node, what moves between them, and how far that is."""
         return await self._report("/admin/cluster")
+
+    async def plan_changes(self, changes: Mapping[str, object]) -> JsonObject:
+        """What changes of the members would do, such as `{"leave": ["n2"]}`. Nothing happens yet.
+
+        Raises:
+            Refused: they cannot be done, or would cost data.
+        """
+        return await self._post("/admin/cluster/plans", changes, is_idempotent=True)
+
+    async def commit_plan(self, plan: str) -> JsonObject:
+        """Begin the `"plan"` of `plan_changes`.
+
+        Raises:
+            Refused: there is no such plan, or the members have changed since.
+        """
+        return await self._post("/admin/cluster/commit", {"plan": plan})
+
+    async def abort_move(self) -> JsonObject:
+        """Give up what still moves. Returns the same as `cluster`.
+
+        Raises:
+            Refused: nothing moves, or no majority of the members answers.
+        """
+        return await self._post("/admin/cluster/abort", {})
+
+    async def _post(self, path: str, body: object, *, is_idempotent: bool = False) -> JsonObject:
+        request = Request(
+            method="POST",
+            path=path,
+            headers={"Content-Type": "application/json"},
+            body=json.dumps(body).encode(),
+            is_idempotent=is_idempotent,
+        )
+        answer = await self._opened().exchange(request, self._timeout_s)
+        expect(answer, 200, read=False)
+        return json_object(answer)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
         """Whether the replicas of each partition are equal, and some of the keys that differ."""

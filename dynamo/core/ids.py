@@ -86,7 +86,7 @@ def encode_bucket(bucket: Bucket) -> bytes:
     )
 
 
-def encode_type(bucket_type: bytes) -> bytes:
+def type_prefix(bucket_type: bytes) -> bytes:
     """The prefix that the encoded keys of this bucket type have, and no others."""
     return bytes([len(bucket_type)]) + bucket_type
 

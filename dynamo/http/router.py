@@ -14,6 +14,7 @@ from dynamo.http.request import Request
 from dynamo.http.resources.admin import Admin
 from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
+from dynamo.http.resources.cluster import ClusterChanges
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.placement import PlacementReport
@@ -80,6 +81,7 @@ class Router:
         objects = Objects(node, bodies)
         buckets = Buckets(node, small_bodies)
         admin = Admin(node)
+        cluster = ClusterChanges(node, small_bodies)
         types = BucketTypes(node, small_bodies)
         metrics = Metrics((*node.operations.figures, *figures), node.config.node_id)
         properties = {**_get(buckets.read_properties), "PUT": buckets.change_properties}
@@ -109,6 +111,10 @@ class Router:
             Resource.ADMIN_MEMBER: {"DELETE": admin.remove},
             Resource.ADMIN_RING: _get(admin.ring),
             Resource.ADMIN_PLACEMENT: _get(PlacementReport(node).read),
+            Resource.ADMIN_CLUSTER: _get(cluster.status),
+            Resource.ADMIN_CLUSTER_PLANS: {"POST": cluster.plan},
+            Resource.ADMIN_CLUSTER_COMMIT: {"POST": cluster.commit},
+            Resource.ADMIN_CLUSTER_ABORT: {"POST": cluster.abort},
             Resource.ADMIN_LOCATE: _get(admin.locate),
             Resource.ADMIN_LOCAL: _get(admin.local),
             Resource.ADMIN_HINTS: _get(admin.hints),

@@ -39,6 +39,10 @@ class Resource(enum.Enum):
     ADMIN_MEMBER = enum.auto()
     ADMIN_RING = enum.auto()
     ADMIN_PLACEMENT = enum.auto()
+    ADMIN_CLUSTER = enum.auto()
+    ADMIN_CLUSTER_PLANS = enum.auto()
+    ADMIN_CLUSTER_COMMIT = enum.auto()
+    ADMIN_CLUSTER_ABORT = enum.auto()
     ADMIN_LOCATE = enum.auto()
     ADMIN_LOCAL = enum.auto()
     ADMIN_HINTS = enum.auto()
@@ -81,6 +85,10 @@ _ADMIN: dict[tuple[str, ...], Resource] = {
     ("members",): Resource.ADMIN_MEMBERS,
     ("ring",): Resource.ADMIN_RING,
     ("placement",): Resource.ADMIN_PLACEMENT,
+    ("cluster",): Resource.ADMIN_CLUSTER,
+    ("cluster", "plans"): Resource.ADMIN_CLUSTER_PLANS,
+    ("cluster", "commit"): Resource.ADMIN_CLUSTER_COMMIT,
+    ("cluster", "abort"): Resource.ADMIN_CLUSTER_ABORT,
     ("hints",): Resource.ADMIN_HINTS,
     ("hints", "wait"): Resource.ADMIN_HINTS_WAIT,
     ("divergence",): Resource.ADMIN_DIVERGENCE,

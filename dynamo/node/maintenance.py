@@ -13,6 +13,7 @@ from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.part import Part
+from dynamo.node.pulling import Pulling
 from dynamo.node.repair.anti_entropy import AntiEntropy
 from dynamo.node.repair.comparison import TreeAnswers
 from dynamo.node.repair.divergence import Divergence
@@ -36,9 +37,10 @@ class Maintenance:
     Attributes:
         parts: all parts that are switched on.
         pacer: limits the rate of background work.
+        pulling: fetches keys from other nodes.
         handoff: delivers hints.
         anti_entropy: compares this node with others.
-        orphans: moves keys of which this node is no replica.
+        orphans: drops keys of which this node is no replica.
         scrubbing: checks the disk.
         tombstones: forgets deleted keys.
         divergence: reports whether all replicas are equal.
@@ -78,6 +80,13 @@ class Maintenance:
         """
         call_timeout_s = config.replica_timeout_s
         self.pacer = Pacer(clock_s, p99_s_max=config.foreground_p99_ms_max / 1000)
+        self.pulling = Pulling(
+            stores.objects,
+            send,
+            self.pacer,
+            call_timeout_s=call_timeout_s,
+            message_bytes_max=config.siblings_bytes_max,
+        )
         self.handoff = Handoff(
             view,
             stores.hints,
@@ -109,12 +118,12 @@ class Maintenance:
             stores.trees,
             tree_answers,
             stores.objects,
+            self.pulling,
             send,
             self.pacer,
             counters,
             rng,
             is_serving=is_serving,
-            is_on=config.anti_entropy,
             interval_s=config.anti_entropy_interval_s,
             call_timeout_s=call_timeout_s,
         )
@@ -125,8 +134,6 @@ class Maintenance:
             send,
             self.pacer,
             counters,
-            clock_s,
-            is_serving=is_serving,
             call_timeout_s=call_timeout_s,
         )
         self.scrubbing = Scrubbing(
@@ -170,8 +177,10 @@ class Maintenance:
             self.scrubbing,
             tree_answers,
             tombstone_answers,
-            self.anti_entropy,
+            self.pulling,
             self.orphans,
         ]
+        if config.anti_entropy:
+            self.parts.append(self.anti_entropy)
         if config.tombstone_collection:
             self.parts += [rounds, self.tombstones]

@@ -20,7 +20,7 @@ from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, NodeConfig, require_agreement
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.facts import PROPERTIES, TYPE, Fact
+from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.membership import member_name
 from dynamo.core.cluster.ring import Ring
@@ -35,6 +35,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import OnReply, Respond
 from dynamo.node.coverage.listing import Listing
+from dynamo.node.elasticity import Elasticity
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
 from dynamo.node.membership.bucket_types import BucketTypes
@@ -49,11 +50,6 @@ from dynamo.node.membership.removal import Removal
 from dynamo.node.operations import Operations
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.placement.epochs import Epochs
-from dynamo.node.placement.leaving import Leaving
-from dynamo.node.placement.plans import Plans
-from dynamo.node.placement.progress import OwnProgress
-from dynamo.node.placement.steering import Steering
-from dynamo.node.placement.voting import Voting
 from dynamo.node.repair.divergence import Divergence
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
@@ -114,7 +110,8 @@ class Node:
         bucket_types: creates and activates bucket types.
         operations: reports for operators.
         removal: removes other nodes.
-        plans: changes the membership.
+        plans: changes the members.
+        elasticity: this node's part in moves of partitions.
         maintenance: the background jobs.
         stores: the data on the node's disk.
         links: the connections to other nodes.
@@ -182,27 +179,18 @@ class Node:
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
         publisher = Publisher(self.view, self._memory, self.links.gossip)
-        self._voting = voting = self._make_voting(publisher)
-        progress = OwnProgress(
-            self.view,
-            self.stores.trees.ns,
-            swept=lambda: self.maintenance.orphans.swept,
-            voter=lambda: voting.voter,
-            size=lambda: engine.size,
-            waits=self.config.join == "ask",
-        )
-        steering = self._make_steering(voting)
-        self._joining = self._make_joining(steering)
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
-        self.maintenance.anti_entropy.on_whole += [self.stores.refill.compared, progress.compared]
+        self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
+        self.elasticity = self._make_elasticity(publisher)
+        self._leaving = self.elasticity.leaving
+        self.plans = self.elasticity.plans
+        self._joining = self._make_joining()
         self.coordinator = self._make_coordinator()
         self.listing = self._make_listing()
-        self.bucket_properties = BucketProperties(self.view, publisher, steering.resize)
+        self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
         self.removal = Removal(self.view, publisher)
-        self.plans = Plans(self.view, steering, voting, self.removal)
-        self._leaving = self._make_leaving(publisher)
 
         self._parts: list[Part] = [
             self._tasks,
@@ -212,10 +200,7 @@ class Node:
             self.replica,
             self.links,
             self._epochs,
-            voting,
-            progress,
-            steering,
-            self._leaving,
+            *self.elasticity.parts,
             self.listing,
             self.bucket_types,
             *self.maintenance.parts,
@@ -288,35 +273,23 @@ class Node:
         """How long the previous process with this node's name may still seem to run."""
         return 3 * self.links.instances.silence_s
 
-    def _make_voting(self, publisher: Publisher) -> Voting:
-        return Voting(
+    def _make_elasticity(self, publisher: Publisher) -> Elasticity:
+        return Elasticity(
             self.view,
             self._engine,
-            self._epochs,
+            self.stores,
+            self.maintenance,
             publisher,
-            self.rng,
-            disk_was_lost=self.stores.refill.disk_was_lost,
-        )
-
-    def _make_steering(self, voting: Voting) -> Steering:
-        return Steering(
-            self.view, voting, self._send, self._loop.time, is_serving=lambda: self.serving
-        )
-
-    def _make_leaving(self, publisher: Publisher) -> Leaving:
-        return Leaving(
-            self.view,
-            self._own,
-            publisher,
-            self._engine,
-            self.stores.hints,
             self._send,
-            self.maintenance.pacer,
-            is_serving=lambda: self.serving,
-            call_timeout_s=self.config.replica_timeout_s,
+            self.rng,
+            self._loop.time,
+            self.wall_ms,
+            self.config,
+            requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
+            take_writes=self.replica.take_writes,
         )
 
-    def _make_joining(self, steering: Steering) -> Joining:
+    def _make_joining(self) -> Joining:
         return Joining(
             self.view,
             self._own,
@@ -324,7 +297,8 @@ class Node:
             self.links.peers,
             self._loop.time,
             seeds=frozenset(self.links.seeds),
-            found=steering.found,
+            callers=self.links.instances.nodes,
+            found=self.elasticity.found,
         )
 
     def _make_version_generator(self) -> VersionGenerator:
@@ -437,7 +411,7 @@ class Node:
             data_dir=self.config.data_dir,
             taken_s_max=self._name_taken_s_max,
         )
-        await self._voting.remember()
+        self.elasticity.voter.store_id()
         await self.links.listen()
         self._own.announce()
         self.links.keep()
@@ -489,11 +463,9 @@ class Node:
     @property
     def serving(self) -> bool:
         """Whether this node accepts requests: it has joined, and is still able to serve."""
-        return self._serves and self._unfit() is None
+        return self._serves and not self._leaving.is_closed and self._unfit() is None
 
     def _unfit(self) -> str | None:
-        if self._leaving.has_left:
-            return "it has left the cluster"
         if self._own.removed:
             return "it was removed from the cluster"
         if self._own.displaced:
@@ -510,7 +482,7 @@ class Node:
         Raises:
             StartupError: it cannot serve any more, because it was removed or its disk failed.
         """
-        while not self._leaving.has_left:
+        while not (self._own.removed and self._leaving.is_closed):
             if (reason := self._unfit()) is not None:
                 raise StartupError(f"{self.view.me} stops: {reason}")
             await asyncio.sleep(CHECK_S)
@@ -568,7 +540,8 @@ class Node:
             self._loop.call_soon(on_reply, node, error)
 
     def _on_fact(self, fact: Fact) -> None:
-        self.links.keep()
+        if fact.name[:1] == MEMBER:
+            self.links.keep()
         # By name, because another callback may have replaced `fact` by a newer one already.
         self._memory.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):

@@ -1,6 +1,7 @@
 """Answers operators' questions about one node: its members, its data, its figures."""
 
 import os
+from collections import Counter
 from collections.abc import Callable, Sequence
 
 from dynamo.core.figures import Figure, named
@@ -49,6 +50,7 @@ class Operations:
     def members(self) -> list[dict[str, object]]:
         """All members that this node knows, with its opinion of them."""
         now_s = self._clock_s()
+        owned = Counter(self._view.ring.owners())
         duplicates = self._links.instances.duplicates(now_s)
         return [
             {
@@ -59,11 +61,9 @@ class Operations:
                 "http": str(record.http),
                 "zone": record.zone,
                 "weight": record.weight,
-                "tokens": len(record.tokens),
+                "tokens": owned[record.node_id],
                 "opinion": self.opinion(record.node_id),
-                "phi": 0.0
-                if record.node_id == self._view.me
-                else round(self._links.detector.phi(record.node_id, now_s), 2),
+                "phi": round(self._links.heartbeats.phi(record.node_id), 2),
                 "duplicate": duplicates.get(record.node_id),
             }
             for record in self._view.membership.all()

@@ -1,9 +1,9 @@
 """Limits background work, so that it does not slow down the requests of clients.
 
 Delivering hints, comparing replicas, and moving and repairing keys all need units from the pacer. A
-unit is about one key read, sent or stored. The number of units per second is adapted after every
-window. It depends on the 99th percentile of client latencies in the window, compared with a target
-(Dynamo 6.5 describes such an admission controller):
+unit is about one message and its commit: a key, or a page of them. The number of units per second
+is adapted after every window. It depends on the 99th percentile of client latencies in the window,
+compared with a target (Dynamo 6.5 describes such an admission controller):
 
     p99 above the target    half the rate, or a quarter if p99 is above twice the target
     p99 below it            20 % more
@@ -66,13 +66,13 @@ class Pacer(Part):
             p99_s_max: upper limit for the target.
         """
         self.rate = RATE_START
-        self.units = 0
+        self.units = 0.0
         self.quiet_p99_s = 0.0
         self.p99_s = 0.0
         self._clock_s = clock_s
         self._p99_s_max = p99_s_max
         self._latencies_s: list[float] = []
-        self._units_before = 0
+        self._units_before = 0.0
         self._is_idle = False
         self._window_began_s = clock_s()
         self._next_s = self._guaranteed_s = clock_s()
@@ -82,7 +82,7 @@ class Pacer(Part):
 
     def figures(self) -> Sequence[Figure]:
         return [
-            Count("pacing_units", "admitted units of background work", lambda: self.units),
+            Count("pacing_units", "admitted units of background work", lambda: int(self.units)),
             Gauge(
                 "pacing_rate", "permitted units of background work per second", lambda: self.rate
             ),
@@ -112,7 +112,7 @@ class Pacer(Part):
         if len(self._latencies_s) < _SAMPLES_MAX:
             self._latencies_s.append(latency_s)
 
-    async def admit(self, units: int = 1, *, rate_min: float = 0.0) -> None:
+    async def admit(self, units: float = 1, *, rate_min: float = 0.0) -> None:
         """Wait until so much background work may be done, on average `units / rate` seconds.
 
         Args:
@@ -121,6 +121,14 @@ class Pacer(Part):
                 the guarantee counts as part of the clients' load: it does not delay other
                 background work, and does not count in `units`.
         """
+        if (pause_s := self._charge_s(units, rate_min)) > 0:
+            await asyncio.sleep(pause_s)
+
+    def charge_ms(self, units: float) -> int:
+        """Count work that is done already. Returns how long to wait before more is done."""
+        return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
+
+    def _charge_s(self, units: float, rate_min: float) -> float:
         now_s = self._clock_s()
         begin_s = now_s - _BURST_S
         next_s = max(self._next_s, begin_s) + units / self.rate
@@ -130,8 +138,7 @@ class Pacer(Part):
         else:
             self._next_s = next_s
             self.units += units
-        if next_s > now_s:
-            await asyncio.sleep(next_s - now_s)
+        return next_s - now_s
 
     async def step(self) -> None:
         """Wait, and adapt the rate if the window is over."""
@@ -149,7 +156,7 @@ class Pacer(Part):
             self._is_idle = True
             self.rate = RATE_MAX
 
-    def _adapt(self, latencies_s: Sequence[float], units: int, window_s: float) -> None:
+    def _adapt(self, latencies_s: Sequence[float], units: float, window_s: float) -> None:
         """Adapt the rate to the latencies and the amount of background work in a window."""
         self.p99_s = latencies_s[int(len(latencies_s) * 0.99)]
         if not units or self.rate == RATE_MIN:

@@ -5,6 +5,7 @@ handoff failed. So here a failure is logged and counted, and the other tasks con
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
@@ -81,3 +82,10 @@ class Tasks(Part):
             task.cancel()
         while self._tasks:
             await asyncio.wait(self._tasks)
+
+
+async def woken(event: asyncio.Event, timeout_s: float) -> None:
+    """Wait until an event is set, or the time is up."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

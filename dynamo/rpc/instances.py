@@ -6,7 +6,7 @@ normal restart waits a few seconds at most: the connections of a process end wit
 power cut they fall silent.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -45,6 +45,10 @@ class Instances:
         self.silence_s = silence_s
         self._claims: dict[NodeId, dict[Claim, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
+
+    def nodes(self) -> Set[NodeId]:
+        """The nodes with a connection to or from this one."""
+        return self._claims.keys()
 
     def enter(self, claim: Claim) -> Claim | None:
         """Register a new connection, unless another process holds the node id.

@@ -238,6 +238,22 @@ class ReadDigests(NamedTuple):
     keys: list[bytes]
 
 
+class ListPartition(NamedTuple):
+    """Lists all keys of a partition with their digests. Answered by `PartitionPage`.
+
+    Attributes:
+        partition: the partition.
+        root: the digest of all that the sender holds of it. If the peer's is equal, it lists none.
+        after: `last` of the previous page; b"" for the first page.
+        epoch: of the sender's placement.
+    """
+
+    partition: int
+    root: int
+    after: bytes
+    epoch: int
+
+
 class LearnPlacement(NamedTuple):
     """Tells the peer a placement. Answered by `Done` once it uses it or a newer one.
 
@@ -257,7 +273,7 @@ class AskVote(NamedTuple):
 
     Attributes:
         epoch: of the current placement.
-        number: with `by` the ballot (`core/cluster/agreement.py`).
+        number: with `by` the ballot (`core/moves/agreement.py`).
         by: the node that proposes.
         placement: the encoded fact to accept; b"" in the first phase.
     """
@@ -266,6 +282,12 @@ class AskVote(NamedTuple):
     number: int
     by: str
     placement: bytes
+
+
+class ReadPlan(NamedTuple):
+    """Asks for the changes of a plan, if the peer made it. Answered by `PlanHeld`."""
+
+    plan: str
 
 
 class ReadProgress(NamedTuple):
@@ -455,10 +477,12 @@ class StatesHeld(NamedTuple):
 
     Attributes:
         states: encoded; `MISSING` for a key that the node does not hold. Empty if the first one is
-            too large or damaged, and has to be read with `ReplicaGet`.
+            too large, and has to be read with `ReplicaGet`.
+        pause_ms: how long to wait before the next request, for the sake of the node's clients.
     """
 
     states: list[bytes]
+    pause_ms: int
 
 
 class DigestsHeld(NamedTuple):
@@ -469,6 +493,22 @@ class DigestsHeld(NamedTuple):
     """
 
     digests: list[int]
+
+
+class PartitionPage(NamedTuple):
+    """One page of the keys of a partition.
+
+    Attributes:
+        keys: encoded keys.
+        digests: the digest of each key.
+        last: the place to continue after; b"" on the last page.
+        pause_ms: as in `StatesHeld`.
+    """
+
+    keys: list[bytes]
+    digests: list[int]
+    last: bytes
+    pause_ms: int
 
 
 class PlacementHeld(NamedTuple):
@@ -502,32 +542,16 @@ class VoteGiven(NamedTuple):
     placement: bytes
 
 
+class PlanHeld(NamedTuple):
+    """The changes of a plan in JSON (`core/moves/changes.py`); b"" if the node did not make it."""
+
+    changes: bytes
+
+
 class ProgressMade(NamedTuple):
-    """A node's part in the current move (`core/cluster/placement.py`).
+    """A node's part in the current move, encoded (`core/moves/survey.py`)."""
 
-    Attributes:
-        voter: identifies the memory of its votes.
-        epoch: of the placement that it uses.
-        compared: nodes with which it was compared completely.
-        since: for each of these, the epoch in which this began.
-        ns: all numbers of replicas that keys may have, as far as it knows.
-        swept: the epoch in which it began to hand over all keys of which it is no replica, and did.
-        facts: the hash of all facts that it knows.
-        held_bytes: the size of its data.
-        room_bytes: how much more fits on its disk.
-        waits: whether it is only taken in if an operator says so.
-    """
-
-    voter: bytes
-    epoch: int
-    compared: list[str]
-    since: list[int]
-    ns: list[int]
-    swept: int
-    facts: bytes
-    held_bytes: int
-    room_bytes: int
-    waits: bool
+    progress: bytes
 
 
 class TombstoneClock(NamedTuple):
@@ -605,9 +629,11 @@ Request = (
     | ListTreeKeys
     | ReadStates
     | ReadDigests
+    | ListPartition
     | LearnPlacement
     | ReadPlacement
     | AskVote
+    | ReadPlan
     | ReadProgress
     | TombstoneRound
     | TombstonePartitions
@@ -628,8 +654,10 @@ Reply = (
     | TreeKeys
     | StatesHeld
     | DigestsHeld
+    | PartitionPage
     | PlacementHeld
     | VoteGiven
+    | PlanHeld
     | ProgressMade
     | TombstoneClock
     | HeldPartitions
@@ -661,6 +689,8 @@ _NUMBERS: dict[type[Message], int] = {
     ReadPlacement: 23,
     AskVote: 24,
     ReadProgress: 25,
+    ListPartition: 32,
+    ReadPlan: 33,
     ReadStates: 26,
     ReadDigests: 27,
     Done: 64,
@@ -678,6 +708,8 @@ _NUMBERS: dict[type[Message], int] = {
     PlacementHeld: 84,
     VoteGiven: 85,
     ProgressMade: 86,
+    PartitionPage: 96,
+    PlanHeld: 97,
     StatesHeld: 87,
     DigestsHeld: 88,
     TombstoneClock: 80,

@@ -141,11 +141,6 @@ class Trees:
 
     # -- what is in memory -----------------------------------------------------------------------
 
-    @property
-    def are_loaded(self) -> bool:
-        """Whether the trees of all partitions are in memory."""
-        return len(self._loaded) == self._partitions
-
     def trees_of(self, partition: int) -> "dict[int, HashTree] | None":
         """The trees of a partition by n, without those that have no keys; None if not loaded."""
         return self._loaded.get(partition)

@@ -8,9 +8,9 @@ from collections import Counter
 from functools import cache
 
 import pytest
+from dynamo.core.cluster.tokens import Joiner, choose_tokens
 
 from dynamo.core.cluster.ring import Ring, RingMember
-from dynamo.core.cluster.tokens import Joiner, choose_tokens
 from dynamo.core.ids import NodeId
 
 A, B, C, D, E, F, G = (NodeId(name) for name in "ABCDEFG")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import NodeConfig
-from dynamo.core.cluster.changes import Changes
 from dynamo.core.ids import NodeId
+from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.history import History
 from tests.simulation.scenario import in_world
@@ -56,13 +56,13 @@ async def under_load(world: World, change: Callable[[], Awaitable[None]]) -> Non
 async def changed(world: World, changes: Changes, *, at: str = "n1") -> None:
     """Plan changes at a node and begin them."""
     plan = await world.call(at, lambda node: node.plans.plan(changes))
-    await world.call(at, lambda node: node.plans.begin(plan.id))
+    await world.call(at, lambda node: node.plans.commit(plan.plan))
 
 
 async def has_left(world: World, name: str) -> None:
     """Wait until a node holds nothing any more, and stop it."""
     node = world.node(name)
-    await until(lambda: not node.serving, within_s=90)
+    await until(lambda: node.view.is_removed(name), within_s=90)
     assert world.machines[NodeId(name)].gave_up is None
     world.crash(name)
 

@@ -7,7 +7,7 @@ its buckets that do not set that property themselves. Types and changes are fact
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
     BucketChanges,
@@ -27,7 +27,8 @@ from dynamo.core.buckets.property_rules import (
 from dynamo.core.buckets.property_settings import InitialProperties, initial_properties
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import TYPE, Fact
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
+from dynamo.core.cluster.replica_counts import NVals
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.errors import BadRequest, CodecError
 
 CHANGED_BUCKETS_MAX = 4096
@@ -114,10 +115,18 @@ class PropertyBook:
 
     # -- types -----------------------------------------------------------------------------------
 
-    def ns(self) -> set[int]:
-        """All numbers of replicas that keys may have."""
-        everything = (*self._types.values(), *self._waiting.values(), *self._buckets.values())
-        return {properties.n_val for properties in everything}
+    def n_vals(self) -> NVals:
+        """The numbers of replicas of active types, and of buckets that differ from their type."""
+        now, initial = {}, {}
+        for name, properties in self._types.items():
+            start = self._start_of(name)
+            assert start is not None, "an active type is known"
+            now[type_prefix(name)] = properties.n_val
+            initial[type_prefix(name)] = cast(int, start.everything["n_val"])
+        for bucket, properties in self._buckets.items():
+            if properties.n_val != self._types[bucket.bucket_type].n_val:
+                now[encode_bucket(bucket)] = properties.n_val
+        return NVals(now, initial)
 
     def types(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""

@@ -22,6 +22,9 @@ NAME_BYTES_MAX = 506
 
 FACT_BYTES_MAX = 256 * 1024
 
+PLACEMENT_BYTES_MAX = 8 * 2**20
+"""The one fact that may be larger. It takes up to 25 bytes for each partition with N=3."""
+
 PIECE_BYTES_MAX = 512 * 1024
 PIECE_FACTS_MAX = 256
 """The most facts in one message of an exchange. Processing such a piece blocks the event loop for
@@ -32,8 +35,8 @@ class Fact(NamedTuple):
     """One named record.
 
     Attributes:
-        name: the first byte is the kind (`MEMBER`, `PROPERTIES`, `TYPE`), the rest names the
-            subject.
+        name: the first byte is the kind (`MEMBER`, `PLACEMENT`, `PROPERTIES`, `TYPE`), the rest
+            names the subject.
         version: compared as bytes; higher is newer.
         body: the content, in the encoding of its kind. Between equal versions, which only a lost
             disk can cause, the greater body wins, so that all nodes choose the same.
@@ -100,7 +103,7 @@ def decode_fact(data: bytes) -> Fact:
     Raises:
         CodecError: malformed, or above the limits.
     """
-    if len(data) > FACT_BYTES_MAX:
+    if len(data) > FACT_BYTES_MAX and not _is_placement(data):
         raise CodecError(f"a fact has at most {FACT_BYTES_MAX} bytes, got {len(data)}")
     try:
         fields = msgpack.unpackb(data)
@@ -114,6 +117,11 @@ def decode_fact(data: bytes) -> Fact:
     ):
         raise CodecError("a fact must be a name, a version and a body")
     return Fact(*fields)
+
+
+def _is_placement(encoded: bytes) -> bool:
+    # The name follows the head of the array and its own head of two bytes.
+    return encoded[3:4] == PLACEMENT and len(encoded) <= PLACEMENT_BYTES_MAX
 
 
 def first_piece(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
@@ -131,6 +139,8 @@ def first_piece(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list
 
 def is_piece(encoded: list[bytes]) -> bool:
     """Whether these encoded facts are within the limits of one message."""
+    if len(encoded) == 1 and _is_placement(encoded[0]):
+        return True
     return len(encoded) <= PIECE_FACTS_MAX and sum(map(len, encoded)) <= PIECE_BYTES_MAX
 
 

@@ -5,7 +5,9 @@ removal: an operator makes it through any node, and it wins over all other recor
 node, older or newer. So a removed node that was away cannot return by itself. Being unreachable
 changes no record (Dynamo 4.8.1: joining and leaving are explicit).
 
-    JOINING --(tokens chosen)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
+    JOINING --(taken in)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
+
+State, weight and zone repeat what the placement says (`placement.py`); only that places keys.
 """
 
 import enum
@@ -33,10 +35,10 @@ class MemberState(enum.IntEnum):
     """The state of a node in its cluster. The numbers are used on the wire and on disk."""
 
     JOINING = 1
-    """Known, but without tokens."""
+    """Known, but without a share yet."""
 
     MEMBER = 2
-    """Holds the partitions that follow from its tokens."""
+    """Has a share of the partitions."""
 
     LEAVING = 3
     """Still holds its partitions while it hands them over."""
@@ -55,7 +57,7 @@ class MemberRecord:
         http: where clients connect.
         weight: its share of the load, relative to other nodes.
         zone: nodes of one zone may fail together, so replicas are spread over zones. "" if unset.
-        tokens: its positions on the ring; empty while it joins.
+        tokens: its positions on the ring, if it joined in format 4 or earlier (`token_ring.py`).
         start: the last start of its data directory (`core/cluster/lineage.py`); empty if unknown.
     """
 
@@ -87,7 +89,7 @@ class MemberRecord:
 
     def removed(self) -> "MemberRecord":
         """The record after an operator removed this node."""
-        return replace(self, state=MemberState.REMOVED, tokens=())
+        return replace(self, state=MemberState.REMOVED)
 
 
 def member_name(node_id: NodeId) -> bytes:
@@ -189,7 +191,3 @@ class Membership:
             for record in self.present()
             if record.state in (MemberState.MEMBER, MemberState.LEAVING)
         ]
-
-    def joining(self) -> list[MemberRecord]:
-        """The records of nodes that wait for their tokens, sorted by node id."""
-        return [record for record in self.present() if record.state is MemberState.JOINING]

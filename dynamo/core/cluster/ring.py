@@ -7,14 +7,14 @@ The key space is a circle of Q equal partitions, the unit of placement, transfer
 from collections.abc import Container, Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import permutations
 from typing import NamedTuple
 
 from mmh3 import hash64
 
-from dynamo.core.cluster.dealing import Replicas
 from dynamo.core.cluster.placement import Placement
-from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.core.cluster.replica_counts import ReplicaCount
+from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.ids import NodeId
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -46,7 +46,7 @@ class PreferenceList:
         newcomers: those of them that are still copying it. They coordinate no writes.
         sets: while the partition moves, its old and its new replicas (`joint_quorum.py`).
         stand_ins: the other nodes, best first.
-        slots: the result of `Ring.slots` if all primaries are reachable.
+        slots: the result of `slots_among` if all primaries are reachable.
     """
 
     primaries: tuple[NodeId, ...]
@@ -54,6 +54,21 @@ class PreferenceList:
     sets: tuple[Set[NodeId], ...] = ()
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
+
+    def slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
+        """The slots for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
+
+        The next reachable stand-in replaces each unreachable primary. If none is left, the primary
+        has no slot.
+        """
+        stand_ins = filter(reachable.__contains__, self.stand_ins)
+        slots: list[Slot] = []
+        for slot in self.slots:
+            if slot.node in reachable:
+                slots.append(slot)
+            elif (stand_in := next(stand_ins, None)) is not None:
+                slots.append(Slot(stand_in, slot.node))
+        return tuple(slots)
 
 
 class Route(NamedTuple):
@@ -97,15 +112,14 @@ class Ring:
         self.placement = placement
         self.epoch = 0 if placement is None else placement.epoch
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
-        self._lists: dict[int, dict[int, PreferenceList]] = {}
-        self._shared: dict[int, dict[NodeId, dict[NodeId, list[int]]]] = {}
-        self._others: list[NodeId] = []
+        self._lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
+        self._shared: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
+        self._staying: list[NodeId] = []
         self.nodes: tuple[NodeId, ...] = ()
         if placement is not None:
             assert len(placement.replicas) == partitions, "the placement is of another ring"
-            targets = frozenset().union(*set(placement.targets.values()))
-            self.nodes = tuple(sorted(placement.voters | targets))
-            self._others = sorted(placement.shares)
+            self.nodes = tuple(sorted(placement.nodes))
+            self._staying = sorted(placement.staying)
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
@@ -119,115 +133,79 @@ class Ring:
         """Whether new replicas are copying a partition."""
         return self.placement is not None and partition in self.placement.targets
 
-    def preference_list(self, partition: int, n: int, placed: int = 0) -> PreferenceList:
-        """The primaries and stand-ins of a partition. A larger n only appends primaries.
+    def preference_list(
+        self, partition: int, n: int, count: ReplicaCount | None = None
+    ) -> PreferenceList:
+        """The primaries and stand-ins of a partition, for requests that want n replicas.
 
-        `placed` is the number of replicas before a change that is under way; 0 if there is none.
+        `count` is given if their keys are placed with another number (`replica_counts.py`).
         """
-        number = n + (placed << 16)
         try:
-            return self._lists[number][partition]
+            return self._lists[partition, n, count]
         except KeyError:
-            made = self._preference_list(partition, n, placed or n)
-            self._lists.setdefault(number, {})[partition] = made
+            made = self._lists[partition, n, count] = self._preference_list(partition, n, count)
             return made
 
-    def placed(self, encoded_key: bytes) -> int:
-        """The number of replicas that a key had before a change under way; 0 without one."""
-        if self.placement is None or not self.placement.resized:
-            return 0
-        found = map(self.placement.resized.get, prefixes_of(encoded_key))
-        return next((resize.placed for resize in found if resize is not None), 0)
-
-    def slots(
-        self, partition: int, n: int, reachable: Container[NodeId], placed: int = 0
-    ) -> tuple[Slot, ...]:
-        """The slots of a partition for a sloppy quorum, in the order of its primaries (Dynamo 4.6).
-
-        The next reachable stand-in replaces each unreachable primary. If none is left, the primary
-        has no slot.
-        """
-        preference = self.preference_list(partition, n, placed)
-        for node in preference.primaries:
-            if node not in reachable:
-                return _slots_around(preference, reachable)
-        return preference.slots
+    def slots(self, partition: int, n: int, reachable: Container[NodeId]) -> tuple[Slot, ...]:
+        """The slots of a partition for a sloppy quorum (`PreferenceList.slots_among`)."""
+        return self.preference_list(partition, n).slots_among(reachable)
 
     def owners(self) -> tuple[NodeId, ...]:
         """The owner of each partition, the first in its preference list; () without nodes."""
         return () if self.placement is None else tuple(one[0] for one in self.placement.replicas)
 
     def loads(self, n: int) -> dict[NodeId, int]:
-        """The number of partitions that each node holds as a primary."""
+        """The number of partitions that each node serves as a primary."""
         loads = dict.fromkeys(self.nodes, 0)
-        for partition in range(self.partitions):
-            for node in self.preference_list(partition, n).primaries:
+        for nodes in self.placement.replicas if self.placement else ():
+            for node in nodes[:n]:
                 loads[node] += 1
         return loads
 
-    def listed(self, n: int) -> list[Replicas]:
-        """The nodes that serve each partition for buckets with n replicas."""
-        assert self.placement is not None, "the cluster is not founded yet"
-        served = enumerate(self.placement.replicas)
-        return [self._all_nodes(partition, replicas)[:n] for partition, replicas in served]
-
     def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
-        """The partitions that `node` has in common with each other node, in order."""
-        if n not in self._shared:
-            self._shared[n] = self._shared_by_all(n)
-        return self._shared[n].get(node, {})
+        """The partitions that `node` serves together with each other node, in order."""
+        if (node, n) not in self._shared:
+            shared = self._shared[node, n] = {}
+            for partition, nodes in enumerate(self.placement.replicas if self.placement else ()):
+                if node in nodes[:n]:
+                    for other in nodes[:n]:
+                        shared.setdefault(other, []).append(partition)
+            shared.pop(node, None)
+        return self._shared[node, n]
 
-    def _shared_by_all(self, n: int) -> dict[NodeId, dict[NodeId, list[int]]]:
-        shared: dict[NodeId, dict[NodeId, list[int]]] = {}
-        for partition in range(self.partitions):
-            primaries = self.preference_list(partition, n).primaries
-            for one, other in permutations(primaries, 2):
-                shared.setdefault(one, {}).setdefault(other, []).append(partition)
-        return shared
-
-    def _preference_list(self, partition: int, n: int, placed: int) -> PreferenceList:
+    def _preference_list(
+        self, partition: int, n: int, count: ReplicaCount | None
+    ) -> PreferenceList:
         assert n > 0, "a partition has at least one primary"
-        if self.placement is None:
+        placement = self.placement
+        if placement is None:
             return PreferenceList(primaries=(), stand_ins=(), slots=())
-        replicas = self.placement.replicas[partition]
-        nodes = self._all_nodes(partition, replicas)
-        old, stand_ins = nodes[:placed], nodes[placed:]
-        newcomers: Replicas = ()
-        sets: tuple[Set[NodeId], ...] = ()
-        target = self.placement.targets.get(partition)
-        if target is not None or placed != n:
-            new = self._all_nodes(partition, target or replicas)[:n]
-            newcomers = tuple(node for node in new if node not in old)
-            if set(new) != set(old):
-                sets = frozenset(old), frozenset(new)
-                stand_ins = tuple(node for node in stand_ins if node not in newcomers)
-        primaries = old + newcomers
+        new_n, former_n = count or (n, n)
+        old = placement.replicas[partition][
+            : former_n if partition in placement.resizing else new_n
+        ]
+        new = placement.wanted[partition][:new_n]
+        nodes = tuple(dict.fromkeys((*old, *new, *self._walk(placement, partition))))
+        # Until the placement has followed a higher n_val, the next nodes hold the further copies.
+        primaries = nodes[: max(len({*old, *new}), n)]
+        is_settled = len(old) == len(new) == len(primaries) <= n
         return PreferenceList(
             primaries=primaries,
-            newcomers=newcomers,
-            sets=sets,
-            stand_ins=stand_ins,
+            newcomers=primaries[len(old) :],
+            sets=() if is_settled else (frozenset(old), frozenset(new)),
+            stand_ins=nodes[len(primaries) :],
             slots=tuple(Slot(node) for node in primaries),
         )
 
-    def _all_nodes(self, partition: int, replicas: Replicas) -> Replicas:
-        """The replicas of a partition, then all other members, those of other zones first."""
-        assert self.placement is not None
-        others = self._others
-        if len(others) <= len(replicas) and set(replicas).issuperset(others):
-            return replicas
-        start = (partition * _SPREAD >> 7) % len(others)
-        members, met = self.placement.members, dict[str, int]()
-        rounds: dict[NodeId, int] = {}
-        for node in dict.fromkeys((*replicas, *others[start:], *others[:start])):
-            seat = members.get(node)
-            zone = "" if seat is None else seat.zone
-            rounds[node] = met[zone] = met.get(zone, 0) + 1
-        rest = [node for node in rounds if node not in replicas]
-        return (*replicas, *sorted(rest, key=rounds.__getitem__))
+    def _walk(self, placement: Placement, partition: int) -> list[NodeId]:
+        """All members that stay, in the order in which a partition prefers them."""
+        staying, listed = self._staying, placement.wanted[partition]
+        start = (partition * _SPREAD >> 7) % max(len(staying), 1)
+        walk = [*dict.fromkeys((*listed, *staying[start:], *staying[:start]))]
+        return [*listed, *spread_over_zones(walk, lambda node: placement.members[node].zone)]
 
 
-@lru_cache(maxsize=8)  # the nodes of a simulation share them
+@lru_cache(maxsize=2)  # the nodes of a simulation share them
 def ring_of(placement: Placement) -> Ring:
     """The ring of a placement."""
     return Ring(len(placement.replicas), placement)
@@ -243,14 +221,3 @@ def check_partitions(partitions: int) -> None:
         raise ConfigError(
             f"partitions is {partitions}, but must be a power of two up to {PARTITIONS_MAX}"
         )
-
-
-def _slots_around(preference: PreferenceList, reachable: Container[NodeId]) -> tuple[Slot, ...]:
-    stand_ins = filter(reachable.__contains__, preference.stand_ins)
-    slots: list[Slot] = []
-    for slot in preference.slots:
-        if slot.node in reachable:
-            slots.append(slot)
-        elif (stand_in := next(stand_ins, None)) is not None:
-            slots.append(Slot(stand_in, slot.node))
-    return tuple(slots)

@@ -8,9 +8,8 @@ them, so that no key moves.
 
 from collections.abc import Iterable
 
-from dynamo.core.cluster.dealing import Replicas
 from dynamo.core.cluster.membership import MemberRecord
-from dynamo.core.cluster.placement import Placement, Seat, first
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, first
 from dynamo.core.cluster.zones import spread_over_zones
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
@@ -33,13 +32,8 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
     replicas: list[Replicas] = []
     for place, token in enumerate(tokens):
         walk = dict.fromkeys(owners[other] for other in tokens[place:] + tokens[:place])
-        preferred = tuple(spread_over_zones(list(walk), zones)[:N_MAX])
+        preferred = tuple(spread_over_zones(list(walk), zones.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))
-    holding = set(owners.values())
-    seats = {
-        member.node_id: Seat(member.weight, member.zone)
-        for member in members
-        if member.node_id in holding
-    }
-    return first(seats, replicas)
+    seats = {member.node_id: Seat(member.weight, member.zone) for member in members}
+    return first(seats, replicas, born_ms=0)

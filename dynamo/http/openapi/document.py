@@ -13,6 +13,7 @@ from dynamo.http.openapi.paths import paths
 from dynamo.http.openapi.schemas import (
     admin,
     bucket_types,
+    cluster,
     lists,
     objects,
     properties,
@@ -40,6 +41,7 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **properties.SCHEMAS,
     **server.SCHEMAS,
     **admin.SCHEMAS,
+    **cluster.SCHEMAS,
     **bucket_types.SCHEMAS,
 }
 

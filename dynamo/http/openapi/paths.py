@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dynamo.http.openapi.operations import (
     admin,
     bucket_types,
+    cluster,
     lists,
     objects,
     properties,
@@ -28,6 +29,7 @@ def _paths() -> Iterator[tuple[str, Operations]]:
     yield "/types/{bucket_type}/props", properties.of_type()
     yield from _old()
     yield from admin.paths()
+    yield from cluster.paths()
     yield from bucket_types.paths()
 
 

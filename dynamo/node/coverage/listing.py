@@ -17,7 +17,7 @@ from typing import Protocol
 
 from dynamo.core.conflicts import visible_values
 from dynamo.core.figures import Figure, Gauge
-from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket
+from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, type_prefix
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DeadlineExceeded, Overloaded, QuorumError
@@ -111,7 +111,7 @@ class Listing(Part):
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
         """
-        prefix = bytes([len(bucket_type)]) + bucket_type
+        prefix = type_prefix(bucket_type)
         coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
         listed: set[bytes] = set()
         with self._one_at_work():

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.joint_quorum import share_of
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -95,10 +95,10 @@ class Coverage:
         )
         self.send(node, request, timeout_s, lambda _, reply: on_reply(reply))
 
-    @property
-    def placed(self) -> int:
-        """The number of replicas before a change that is under way; 0 if there is none."""
-        return self.view.ring.placed(self.prefix)
+    def preference_list(self, partition: int) -> PreferenceList:
+        """The nodes of a partition now."""
+        view, n = self.view, self.quorum.n
+        return view.ring.preference_list(partition, n, view.overrides.of(self.prefix, n))
 
     @property
     def remaining_s(self) -> float:
@@ -110,15 +110,16 @@ class Coverage:
         """How many replicas have to scan a partition."""
         return max(self.quorum.needed, self.quorum.pr)
 
-    def slots(self, partition: int) -> list[Slot]:
+    def slots(self, preference: PreferenceList) -> list[Slot]:
         """Who can be asked for a partition now: primaries before stand-ins, this node first."""
         view = self.view
-        slots = view.ring.slots(partition, self.quorum.n, view.reachable, self.placed)
+        slots = preference.slots_among(view.reachable)
         return sorted(
             (slot for slot in slots if slot.stands_in_for is None or self.quorum.sloppy),
             key=lambda slot: (
                 slot.stands_in_for is not None,
                 slot.node in self.failed,
+                slot.node in preference.newcomers,
                 slot.node != view.me,
             ),
         )
@@ -155,7 +156,8 @@ class Scan:
         self.ended = False
         self._replicas: list[ReplicaScan] = []
         self._tried: set[NodeId] = set()
-        self._epoch = 0
+        self._epoch = coverage.view.ring.epoch
+        self._preference = coverage.preference_list(partition)
         self._merged_until = b""
         self._woken = asyncio.Event()
 
@@ -209,7 +211,8 @@ class Scan:
         self._replicas = [replica for replica in self._replicas if not replica.has_failed]
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
-        slots = [slot for slot in coverage.slots(self.partition) if slot.node not in self._tried]
+            self._preference = coverage.preference_list(self.partition)
+        slots = [slot for slot in coverage.slots(self._preference) if slot.node not in self._tried]
         while missing := self._missing():
             if not slots:
                 raise self._unmet("R", *missing)
@@ -221,12 +224,11 @@ class Scan:
     def _missing(self) -> tuple[int, int] | None:
         """How many replicas are needed and scan, in a set where these are too few."""
         coverage = self.coverage
-        ring, quorum = coverage.view.ring, coverage.quorum
         places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
         if len(places) < coverage.needed:
             return coverage.needed, len(places)
-        for nodes in ring.preference_list(self.partition, quorum.n, coverage.placed).sets:
-            needed = share_of(coverage.needed, len(nodes), quorum.n)
+        for nodes in self._preference.sets:
+            needed = share_of(coverage.needed, len(nodes), coverage.quorum.n)
             got = sum(place in nodes for place in places)
             if got < needed:
                 return needed, got
@@ -243,6 +245,8 @@ class Scan:
 
     def _on_reply(self, replica: ReplicaScan, reply: Reply | DynamoError) -> None:
         coverage, node = self.coverage, replica.slot.node
+        if replica not in self._replicas:
+            return  # it was asked with an older placement
         if is_passed(reply):
             self._begin_anew()
             return
@@ -255,8 +259,7 @@ class Scan:
 
     def _begin_anew(self) -> None:
         """The replicas have changed: ask the new ones for what was not merged yet."""
-        for replica in self._replicas:
-            replica.has_failed = True
+        self._replicas = []
         self._tried.clear()
         self._woken.set()
 

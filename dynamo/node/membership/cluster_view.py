@@ -20,10 +20,12 @@ from dynamo.core.cluster.membership import (
     member_name,
 )
 from dynamo.core.cluster.placement import Placement, decode_placement
+from dynamo.core.cluster.replica_counts import NVals, Overrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
-from dynamo.errors import CodecError, Overloaded
+from dynamo.core.quorum import N_MAX
+from dynamo.errors import CodecError, NotReady, Overloaded
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +71,8 @@ class ClusterView:
         self.on_placement: list[Callable[[], None]] = []
         self._members_hash = b""
         self._peers: frozenset[NodeId] | None = None
+        self._n_vals: NVals | None = None
+        self._overrides: Overrides | None = None
 
     def learn(self, fact: Fact) -> bool:
         """Merge a fact into the known ones. Returns whether it was new.
@@ -81,7 +85,7 @@ class ClusterView:
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(fact, is_member=kind == MEMBER)
+        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT))
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -96,6 +100,7 @@ class ClusterView:
             news = self.properties.decode(fact)
             self.facts.replace(fact)
             self.properties.apply(news)
+            self._n_vals = self._overrides = None
         else:
             # Unknown kinds come from newer versions. They are passed on, for rolling upgrades.
             self.facts.replace(fact)
@@ -119,12 +124,13 @@ class ClusterView:
             )
 
     def _apply_member(self, record: MemberRecord) -> None:
+        before = self.membership.get(record.node_id)
         self.membership.apply(record)
         self._members_hash = b""
         self._peers = None
         if record.state is MemberState.REMOVED:
             self.reachable.discard(record.node_id)
-        if self.ring.epoch <= 1 and record.tokens:
+        if record.tokens or (before is not None and before.tokens):
             self._follow_tokens()
         log.info(
             "a member record changed",
@@ -137,13 +143,17 @@ class ClusterView:
 
     def _follow_tokens(self) -> None:
         """Use the placement of old member records, as long as no other was decided."""
-        old = placement_of_tokens(self.membership.present(), self.ring.partitions)
-        if old is not None:
+        now = self.ring.placement
+        if now is not None and not now.born_ms and not now.is_of_tokens:
+            return
+        old = placement_of_tokens(self.membership.all(), self.ring.partitions)
+        if old is not None and (now is None or old.to_fact() != now.to_fact()):
             self._apply(old)
 
     def placement_is_stored(self, placement: Placement) -> None:
         """Use a placement that is on disk now, if it is newer than the one in use."""
-        if placement.epoch > self.ring.epoch:
+        now = self.ring.placement
+        if now is None or (not placement.is_of_tokens and placement.to_fact() > now.to_fact()):
             self._apply(placement)
             log.info(
                 "the placement changed",
@@ -152,8 +162,43 @@ class ClusterView:
 
     def _apply(self, placement: Placement) -> None:
         self.ring = ring_of(placement)
+        self._overrides = None
         for changed in self.on_placement:
             changed()
+        for node in sorted(placement.gone):
+            record = self.membership.get(node)
+            if record is not None and record.state is not MemberState.REMOVED:
+                self.say(record.removed())
+
+    @property
+    def placement(self) -> Placement:
+        """The placement in use.
+
+        Raises:
+            NotReady: there is none yet.
+        """
+        if self.ring.placement is None:
+            raise NotReady("the cluster is not founded yet")
+        return self.ring.placement
+
+    @property
+    def n_vals(self) -> NVals:
+        """The numbers of replicas that the properties ask for."""
+        if self._n_vals is None:
+            self._n_vals = self.properties.n_vals()
+        return self._n_vals
+
+    @property
+    def overrides(self) -> Overrides:
+        """The buckets that are placed with other numbers."""
+        if self._overrides is None:
+            placement = self.ring.placement
+            if placement is None or not placement.counts:
+                self._overrides = Overrides({}, NVals({}, {}), is_moving=False)
+            else:
+                is_moving = bool(placement.resizing)
+                self._overrides = Overrides(placement.counts, self.n_vals, is_moving=is_moving)
+        return self._overrides
 
     def reached(self, node: NodeId) -> None:
         """A member can be reached; call `on_return` if it could not be before."""
@@ -187,6 +232,11 @@ class ClusterView:
         record = self.membership.get(node)
         return record is not None and record.state is MemberState.REMOVED
 
+    def removed_members(self) -> frozenset[NodeId]:
+        """The members of the placement that will not return."""
+        placement = self.placement
+        return placement.gone.union(filter(self.is_removed, placement.members))
+
     def peers(self) -> frozenset[NodeId]:
         """All other nodes that are not removed."""
         if self._peers is None:
@@ -196,13 +246,12 @@ class ClusterView:
 
     def partners(self) -> set[NodeId]:
         """The nodes that may hold keys in common with this one."""
-        ring = self.ring
-        return {node for n in self.properties.ns() for node in ring.shared(self.me, n)}
+        return {node for node in self.ring.shared(self.me, N_MAX) if not self.is_removed(node)}
 
     def preference_list(self, key: bytes, n: int) -> PreferenceList:
         """The preference list of an encoded key, regardless of which nodes can be reached."""
         ring = self.ring
-        return ring.preference_list(ring.partition_of(key), n, ring.placed(key))
+        return ring.preference_list(ring.partition_of(key), n, self.overrides.of(key, n))
 
     def primaries(self, key: bytes) -> tuple[NodeId, ...]:
         """The primaries of an encoded key; none while its bucket type is unknown here."""
@@ -217,10 +266,10 @@ class ClusterView:
 
         Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
         """
-        ring = self.ring
-        partition = ring.partition_of(key)
-        placed = ring.placed(key)
-        slots = ring.slots(partition, n, self.reachable, placed)
-        if not sloppy:
-            slots = tuple(slot for slot in slots if slot.stands_in_for is None)
-        return Route(slots, ring.preference_list(partition, n, placed), ring.epoch)
+        preference = self.preference_list(key, n)
+        slots = preference.slots
+        if not self.reachable.issuperset(preference.primaries):
+            slots = preference.slots_among(self.reachable)
+            if not sloppy:
+                slots = tuple(slot for slot in slots if slot.stands_in_for is None)
+        return Route(slots, preference, self.ring.epoch)

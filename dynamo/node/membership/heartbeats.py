@@ -3,10 +3,14 @@
 Every peer gets a heartbeat per interval, on the connection that requests use, so that both fail
 together. If a peer becomes silent, it is suspected. Its connection is closed, so that waiting
 requests fail at once, and dialled again until it answers.
+
+In a large cluster the peers take turns. One that has left a heartbeat or a request unanswered gets
+a heartbeat in every interval, and only its silence is judged.
 """
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Mapping
 
 from dynamo.core.cluster.detector import Detector, Opinion
@@ -21,6 +25,10 @@ log = logging.getLogger(__name__)
 
 CHECKS_PER_INTERVAL = 5
 """How often silence is checked per interval, so that it is noticed sooner."""
+
+PEERS_PER_INTERVAL = 16
+TURN_INTERVALS_MAX = 8
+"""With more peers than the product of these, more get a heartbeat in each interval."""
 
 
 class Heartbeats(Part):
@@ -46,13 +54,30 @@ class Heartbeats(Part):
         self._clock_s = clock_s
         self._interval_s = interval_s
         self._opinions: dict[NodeId, Opinion] = {}
+        self._resting: set[NodeId] = set()  # they have answered, and it is not their turn
+        self._intervals = 0
 
     def jobs(self) -> Mapping[str, Job]:
         return {"heartbeats": self.step}
 
+    @property
+    def turn_intervals(self) -> int:
+        """The number of intervals in which each peer gets one heartbeat."""
+        return min(math.ceil(len(self._view.peers()) / PEERS_PER_INTERVAL), TURN_INTERVALS_MAX) or 1
+
+    def watch(self, node: NodeId) -> None:
+        """Send a peer heartbeats until it answers; its silence counts from now."""
+        if node in self._resting:
+            self._resting.remove(node)
+            self._detector.heard(node, self._clock_s())
+
     async def step(self) -> None:
-        """Send a heartbeat to all peers, and check several times which have answered."""
-        for node in sorted(self._view.peers()):
+        """Send the heartbeats that are due, and check several times which were answered."""
+        self._intervals += 1
+        peers, turn = self._view.peers(), self.turn_intervals
+        for node in sorted(peers)[self._intervals % turn :: turn]:
+            self.watch(node)
+        for node in sorted(peers - self._resting):
             self._peers.send(node, Heartbeat(), self._interval_s * 4, self._answered)
         for _ in range(CHECKS_PER_INTERVAL):
             self.check()
@@ -68,6 +93,8 @@ class Heartbeats(Part):
         if not isinstance(reply, DynamoError):
             self._detector.heartbeat(node, self._clock_s())
             self._update(node)
+            if self.turn_intervals > 1 and node in self._view.reachable:
+                self._resting.add(node)
 
     def on_connected(self, node: NodeId) -> None:
         """The handshake with `node` succeeded, so it is up."""
@@ -76,17 +103,23 @@ class Heartbeats(Part):
 
     def on_lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""
+        self._resting.discard(node)
         self._detector.lost(node, self._clock_s())
         self._update(node)
 
     def check(self) -> None:
         """Update the opinion of every peer."""
-        for node in sorted(self._view.peers()):
+        for node in sorted(self._view.peers() - self._resting):
             self._update(node)
+
+    def phi(self, node: NodeId) -> float:
+        """The improbability of a node's silence; 0.0 if it owes no answer."""
+        owes = node != self._view.me and node not in self._resting
+        return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def opinion(self, node: NodeId) -> Opinion:
         """The current opinion of a node."""
-        if node == self._view.me:
+        if node == self._view.me or node in self._resting:
             return Opinion.UP
         opinion = self._detector.opinion(node, self._clock_s())
         if opinion is Opinion.UP and node not in self._peers.connected:

@@ -23,12 +23,16 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.own_record import OwnRecord
+from dynamo.rpc.link import REDIAL_S_MAX
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
 FOUNDER_WAIT_S = 3.0
 """How long the founder waits for the other seeds."""
+
+DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
+"""How long a founder that is the only seed waits for nodes that know it."""
 
 QUIET_S = 0.25
 """The founder takes in all nodes that are there once no other came for this long."""
@@ -58,9 +62,15 @@ class Joining:
         clock_s: Callable[[], float],
         *,
         seeds: frozenset[NodeId],
+        callers: Callable[[], Set[NodeId]],
         found: Callable[[], Awaitable[None]],
     ) -> None:
-        """Ask no node yet. `found` makes the first placement of a cluster."""
+        """Ask no node yet.
+
+        `callers` returns the nodes that are connected either way, and `found` tries to make the
+        first placement of a cluster.
+        """
+        self._callers = callers
         self._view = view
         self._own = own
         self._gossip = gossip
@@ -102,7 +112,6 @@ class Joining:
                 is_complete = known == self._seeds - {self._view.me} <= self._peers.connected
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
                     await self._found()
-                    return
             await self._pause()
 
     def _check_accepted(self) -> None:
@@ -134,6 +143,11 @@ class Joining:
         if self._peers.name_taken() or self._view.membership.holders():
             return False
         if self._view.me != min(self._seeds, default=self._view.me):
+            return False
+        # If this node has lost its disk, the members of its cluster dial it, and tell it so.
+        if self._seeds == {self._view.me} and waited_s < DIALLED_S_MAX:
+            return False
+        if not self._callers() <= self._view.peers():
             return False
         # Seeds that are still starting should be known first. And a seed that is connected but did
         # not exchange facts may be in a cluster that this node has forgotten.

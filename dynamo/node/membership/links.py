@@ -74,9 +74,7 @@ class Links(Part):
             address=str(config.advertised_rpc),
             record_of=view.membership.get,
         )
-        self.instances = Instances(
-            silence_s=PAUSE_S + HEARTBEATS_MISSED_MAX * config.heartbeat_interval_s
-        )
+        self.instances = Instances(silence_s=self._silence_s(1))
         self.peers = Peers(
             wire,
             identity,
@@ -167,6 +165,11 @@ class Links(Part):
     def keep(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""
         self.peers.keep(self._wanted())
+        self.instances.silence_s = self._silence_s(self.heartbeats.turn_intervals)
+
+    def _silence_s(self, turn_intervals: int) -> float:
+        intervals = turn_intervals - 1 + HEARTBEATS_MISSED_MAX
+        return PAUSE_S + intervals * self._config.heartbeat_interval_s
 
     async def close(self) -> None:
         """End all connections."""
@@ -199,3 +202,5 @@ class Links(Part):
     def _on_outcome(self, node: NodeId, ok: bool) -> None:
         if ok:
             self.detector.heard(node, self._clock_s())
+        else:
+            self.heartbeats.watch(node)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
+from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -38,6 +39,12 @@ LOG_PAUSE_S = 60.0
 
 CHECK_S = 0.25
 """How often the published record is checked."""
+
+_STATES = {
+    SeatState.STAYS: MemberState.MEMBER,
+    SeatState.WAITS: MemberState.JOINING,
+    SeatState.LEAVES: MemberState.LEAVING,
+}
 
 
 class OwnRecord(Part):
@@ -100,6 +107,7 @@ class OwnRecord(Part):
         self._corrected_s = -math.inf
         self._correction_pause_s = CORRECTION_PAUSE_S_MIN
         view.on_change.append(self._on_change)
+        view.on_placement.append(self._follow_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"own record": self._check_again}
@@ -128,11 +136,16 @@ class OwnRecord(Part):
                 " to serve again it needs a new node_id and an empty directory"
             )
         self._publish(known or self._new_record())
+        if (self.now.weight, self.now.zone) != (self._weight, self._zone):
+            log.warning(
+                "weight and zone of the settings count only when a node joins:"
+                " `dynamo cluster change` changes them",
+                extra={"weight": self.now.weight, "zone": self.now.zone},
+            )
 
     def check(self) -> None:
         """Check the published record and the refusals of other nodes; to be called often."""
         self._correct()
-        self._follow_placement()
         now_s = self._clock_s()
         if outdated := self._peers.outdated():
             if self.has_joined and self._peers.connected:
@@ -154,29 +167,22 @@ class OwnRecord(Part):
         self.displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
 
     def _follow_placement(self) -> None:
-        """Publish whether this node is a member, as the placement has it."""
+        """Publish what the placement says of this node."""
+        if (
+            self._published is not None
+            and self.now == self._published
+            and self._seated(self.now) != self.now
+        ):
+            self._publish(self.now)
+
+    def _seated(self, record: MemberRecord) -> MemberRecord:
+        """The record with state, weight and zone of the seat, or without one of the settings."""
         placement = self._view.ring.placement
         seat = None if placement is None else placement.members.get(self._view.me)
-        if seat is None or self.removed:
-            return
-        state = MemberState.LEAVING if seat.leaves else MemberState.MEMBER
-        if self.now.state not in (state, MemberState.REMOVED):
-            self._publish(replace(self.now, state=state))
-
-    @property
-    def is_dismissed(self) -> bool:
-        """Whether this node was a member, and the placement does not list it any more."""
-        placement = self._view.ring.placement
-        return (
-            placement is not None
-            and self._view.me not in placement.members
-            and self.now.state in (MemberState.MEMBER, MemberState.LEAVING)
-        )
-
-    def last(self) -> MemberRecord:
-        """The last record of this node, with which it leaves."""
-        self._published = self.now.removed()
-        return self._published
+        if seat is None:
+            return replace(record, weight=self._weight, zone=self._zone)
+        state = _STATES.get(seat.state, record.state)
+        return replace(record, state=state, weight=seat.weight, zone=seat.zone)
 
     def _log_refusals(
         self, message: str, refused_by: dict[NodeId, HandshakeRefused], now_s: float
@@ -207,12 +213,10 @@ class OwnRecord(Part):
     def _publish(self, record: MemberRecord) -> None:
         """Publish `record` with the next incarnation and the current settings."""
         self._published = replace(
-            record,
+            self._seated(record),
             incarnation=record.incarnation + 1,
             rpc=self._rpc,
             http=self._http,
-            weight=self._weight,
-            zone=self._zone,
             start=self._start,
         )
         self._view.say(self._published)
@@ -228,7 +232,7 @@ class OwnRecord(Part):
     def _correct(self) -> None:
         """Publish the own record again if the cluster has another, unless it was just done."""
         now = self.now
-        if now == self._published:
+        if now == self._published or self.removed:
             return
         if now.state is MemberState.REMOVED:
             self.removed = True

@@ -3,7 +3,7 @@
 Such a node does not know what it held. If it and one other node acknowledged a write, a read that
 asks it and a third node could miss the write, although R + W > N. So its answers do not count until
 anti-entropy has compared it with every node that it may share keys with, and has copied what was
-missing. The nodes left to compare are kept on disk, because a restart does not bring data back.
+missing. The disk remembers that some are left, because a restart does not bring data back.
 
 A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
 placement says that it held something with another disk.
@@ -48,6 +48,14 @@ class Refill:
         self._uncompared = set(
             (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
         )
+        view.on_placement.append(self._on_placement)
+
+    def _on_placement(self) -> None:
+        """Other nodes may hold what was lost by now."""
+        if self._uncompared and self._has_joined:
+            self._list_others()
+            with contextlib.suppress(Overloaded):  # the list is made anew at a restart too
+                self._save()
 
     @property
     def is_over(self) -> bool:
@@ -78,11 +86,11 @@ class Refill:
             Overloaded: too many writes wait for the disk.
         """
         self._has_joined = True
-        if _ALL_OTHERS in self._uncompared:
+        if self._uncompared:
             self._list_others()
             self._save()
 
-    def compared(self, node: NodeId, _epoch: int) -> None:
+    def compared(self, node: NodeId) -> None:
         """All keys shared with a node were compared, and missing data was copied."""
         if node not in self._uncompared:
             return

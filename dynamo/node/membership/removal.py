@@ -5,6 +5,9 @@ A node that is only down remains a member. The partitions of a removed node move
 removed node. It never returns: the data on its disk may have been deleted and forgotten since. So
 its name stays removed, and its requests and votes are refused. To serve again, a machine needs a
 new name and an empty directory.
+
+A removal needs no majority, so it is also the way out when half of the members are gone for good:
+all that are left decide the next placement together (`core/moves/agreement.py`).
 """
 
 import logging
@@ -33,7 +36,7 @@ class Removal:
             even_if_up: remove it even if it can be reached. Data that only it holds is lost then.
 
         Raises:
-            BadRequest: `node` is unknown, is this node, is the last one with tokens, or can be
+            BadRequest: `node` is unknown, is this node, is the last one with data, or can be
                 reached.
             OutcomeUnknown: the removal is not on this node's disk yet, but is in effect.
         """
@@ -45,7 +48,7 @@ class Removal:
             return
         if node == view.me:
             raise BadRequest(f"{node} cannot remove itself: ask another node")
-        others = {other for other in view.ring.nodes if not view.is_removed(other)} - {node}
+        others = {other for other in view.placement.voters if not view.is_removed(other)} - {node}
         if not others:
             raise BadRequest(f"{node} is the last node that holds a part of the ring")
         if node in view.reachable and not even_if_up:

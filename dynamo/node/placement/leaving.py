@@ -1,124 +1,142 @@
 """The end of a node that an operator let leave.
 
-It stays a replica until its partitions have moved. Then it holds copies that nobody counts, which
-`repair/orphans.py` removes once all replicas have them, and hints for nodes that are away. It gives
-these to the nodes that would have taken them without it. When it holds nothing any more, it tells
-the others, and the process ends. Its name is not used again, as that of a removed node.
+1. It stays a replica until its partitions have moved. From then on it stores nothing new.
+2. It drops its copies once their replicas confirm them (`repair/orphans.py`), and gives its hints
+   for nodes that are away to others.
+3. It refuses clients, finishes their requests, and says that it is empty.
+4. The next placement lists it as gone, and the process ends. Its name stays removed.
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Mapping
+from typing import Final
 
+from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call
+from dynamo.node.calls import Send, call, committed
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.own_record import OwnRecord
-from dynamo.node.membership.publishing import Publisher
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
+from dynamo.node.placement.inventory import root_of
 from dynamo.rpc.messages import Done, ReplicaPut
-from dynamo.storage.engine import Engine, Table
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
+from dynamo.storage.trees import Trees
 
 log = logging.getLogger(__name__)
 
-CHECK_S = 0.5
+CHECK_S: Final = 0.25
 
-HINTS_AT_ONCE = 16
+HINTS_AT_ONCE: Final = 16
 
-PUSHED_MAX = 4096
+KEEPERS: Final = 2
+"""A hint goes to so many nodes, because one of them may have the only other copy of its write."""
 
 
 class Leaving(Part):
-    """Hands over what is left on this node, and ends its membership.
+    """Hands over what is left on this node.
 
     Attributes:
-        has_left: nothing is left here, and the others know it.
+        is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
+        is_closed: it holds nothing, and takes no requests of clients.
+        is_empty: it has finished their requests too.
     """
 
     def __init__(
         self,
         view: ClusterView,
-        own: OwnRecord,
-        publisher: Publisher,
-        engine: Engine,
+        trees: Trees,
         hints: HintStore,
         send: Send,
         pacer: Pacer,
         *,
-        is_serving: Callable[[], bool],
+        requests_at_work: Callable[[], int],
+        take_writes: Callable[[bool], None],
         call_timeout_s: float,
     ) -> None:
-        self.has_left = False
+        self.is_dismissed = self.is_closed = self.is_empty = False
         self._view = view
-        self._own = own
-        self._publisher = publisher
-        self._engine = engine
+        self._trees = trees
         self._hints = hints
         self._send = send
         self._pacer = pacer
-        self._is_serving = is_serving
+        self._requests_at_work = requests_at_work
+        self._take_writes = take_writes
         self._call_timeout_s = call_timeout_s
+        self._dismissed = asyncio.Event()
+        view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"leaving": self.step}
 
-    async def step(self) -> None:
-        """If this node is no member any more, hand over some of what it holds."""
-        await asyncio.sleep(CHECK_S)
-        if not self._is_serving() or not self._own.is_dismissed or self.has_left:
+    def _on_placement(self) -> None:
+        placement, me = self._view.placement, self._view.me
+        seat = placement.members.get(me)
+        if seat is None or seat.state is SeatState.GONE:
             return
+        self.is_dismissed = seat.state is SeatState.LEAVES and me not in placement.nodes
+        self._take_writes(not self.is_dismissed)
+        if self.is_dismissed:
+            self._dismissed.set()
+        else:
+            self._dismissed.clear()
+            self.is_closed = self.is_empty = False
+
+    async def step(self) -> None:
+        """If this node is dismissed, hand over its hints, and look whether anything is left."""
+        await self._dismissed.wait()
+        await asyncio.sleep(CHECK_S)
         try:
             await self._pass_hints_on()
-            if self._hints.hints_held or self._engine.count(Table.OBJECTS):
-                return
-            await self._publisher.publish(self._own.last().to_fact(), peers_max=PUSHED_MAX)
-        except DynamoError as error:  # tried again in the next step
-            log.info("this node cannot leave yet", extra={"reason": str(error)})
-            return
-        self.has_left = True
-        log.info("this node holds nothing any more and has left the cluster")
+            ring, was_empty = self._view.ring, self._holds_nothing()
+            await committed(self._trees.barrier)
+            if (
+                was_empty
+                and self._holds_nothing()
+                and self.is_dismissed
+                and ring is self._view.ring
+            ):
+                self.is_empty = self.is_closed and not self._requests_at_work()
+                self.is_closed = True
+        except DynamoError as error:
+            log.debug("this node cannot leave yet", extra={"reason": str(error)})
+
+    def _holds_nothing(self) -> bool:
+        partitions = range(self._view.ring.partitions)
+        return self._hints.is_empty and not any(root_of(self._trees, p) for p in partitions)
 
     async def _pass_hints_on(self) -> None:
         for target in sorted(self._hints.targets()):
-            if target in self._view.reachable:
-                continue  # handoff delivers them
             after = 0
-            while rows := self._hints.rows(target, after, HINTS_AT_ONCE):
+            while self.is_dismissed and (rows := self._hints.rows(target, after, HINTS_AT_ONCE)):
                 await self._pacer.admit(len(rows))
                 await asyncio.gather(*map(self._pass_on, rows))
                 after = rows[-1].sequence
 
     async def _pass_on(self, row: HintRow) -> None:
-        """Let another node keep a hint, the first one that takes it."""
-        for node in self._keepers(row.target, row.key):
-            state = self._hints.get(row.target, row.key)
-            if state is None:
+        """Let other nodes keep a hint, and drop it."""
+        target, key = row.target, row.key
+        state, keepers = self._hints.get(target, key), self._keepers(target, key)
+        missing = min(KEEPERS, len(self._view.placement.staying - {target})) or 1
+        for node in keepers:
+            # Read again: if the hint is gone, its key may have been forgotten everywhere.
+            if state is None or self._hints.get(target, key) != state:
                 return
-            request = ReplicaPut(row.key, state, row.target)
-            try:
-                reply = await call(self._send, node, request, self._call_timeout_s)
-            except DynamoError:
-                continue
-            if isinstance(reply, Done):
-                self._hints.drop(row.target, row.key, state, _dropped)
+            request = ReplicaPut(key, state, "" if node == target else target)
+            with contextlib.suppress(DynamoError):  # the next node is asked
+                if isinstance(await call(self._send, node, request, self._call_timeout_s), Done):
+                    missing = 0 if node == target else missing - 1
+            if not missing:
+                self._hints.drop(target, key, state, lambda _error: None)  # or it is found again
                 return
 
     def _keepers(self, target: NodeId, key: bytes) -> list[NodeId]:
-        """The nodes that may keep a hint: stand-ins first, then other replicas of the key."""
+        """Who may take a hint: its target if that is a primary, stand-ins, the other primaries."""
         primaries = self._view.primaries(key)
-        nodes = self._view.preference_list(key, max(len(primaries), 1))
-        return [
-            node
-            for node in (*nodes.stand_ins, *primaries)
-            if node in self._view.reachable and node not in (target, self._view.me)
-        ]
-
-
-def _dropped(error: DynamoError | None) -> None:
-    """Log a failure. The hint is passed on again, which changes nothing."""
-    if error is not None:
-        log.error("a hint that was passed on could not be dropped", extra={"reason": str(error)})
+        stand_ins = self._view.preference_list(key, len(primaries) or 1).stand_ins
+        others = [node for node in (*stand_ins, *primaries) if node != target]
+        nodes = [target, *others] if target in primaries else others
+        return [node for node in nodes if node in self._view.reachable and node != self._view.me]

@@ -10,8 +10,8 @@ already: the key may have been overwritten or deleted since. A hint is read imme
 sent. Deleted keys are forgotten once no node has a hint for them, so a hint that is not stored any
 more must not be sent.
 
-Hints for a removed node are sent to the current primaries of the key, and dropped after all of them
-have confirmed.
+If the target was removed, or the key has moved away from it, a hint is sent to the current
+primaries of the key, and dropped after all of them have confirmed.
 
 Hints that cannot be delivered stay until they are not needed any more (`hint_expiry.py`).
 """
@@ -31,7 +31,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.tasks import Tasks
+from dynamo.node.tasks import Tasks, woken
 from dynamo.rpc.messages import Done, ReplicaPut, Reply
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
@@ -131,9 +131,7 @@ class Handoff(Part):
         if self._delivers:
             for target in sorted(self._hints.targets()):
                 self._begin(target)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._interval_s):
-                await self._wake.wait()
+        await woken(self._wake, self._interval_s)
 
     async def wait(self, timeout_s: float) -> Waited:
         """Wait until all hints that are held now are delivered, or until the time limit.
@@ -253,13 +251,14 @@ class Handoff(Part):
             self._hints.drop(target, key, state, _dropped)
 
     def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
-        """The nodes that must get a hint: its target, or if that was removed, the key's primaries.
+        """The nodes that must get a hint: its target, or all primaries if it is none of them.
 
         None while one of these primaries cannot be reached.
         """
-        if not self._view.is_removed(target):
-            return (target,)
         primaries = self._view.primaries(key)
+        if (target in primaries or not primaries) and not self._view.is_removed(target):
+            return (target,)
+        primaries = tuple(node for node in primaries if not self._view.is_removed(node))
         return primaries if self._view.reachable.issuperset(primaries) else ()
 
 

@@ -11,7 +11,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import Conflicts
-from dynamo.errors import BadRequest, Corrupted, DynamoError, StorageError
+from dynamo.errors import BadRequest, Corrupted, DynamoError, NotReady, StorageError
 from dynamo.node.calls import DONE, Respond
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Handlers, Part, answered_by
@@ -62,6 +62,7 @@ class Replica(Part):
         self._wall_ms = wall_ms
         self._partitions = partitions
         self._refill = refill
+        self._takes_writes = True
 
     def handlers(self) -> Handlers:
         return {
@@ -69,6 +70,10 @@ class Replica(Part):
             ReplicaPut: lambda request, asked: self.put(request, asked.respond),
             ListKeys: answered_by(self.list_keys),
         }
+
+    def take_writes(self, takes: bool) -> None:
+        """Store what is sent from now on, or refuse it because this node is leaving."""
+        self._takes_writes = takes
 
     def put(self, request: ReplicaPut, respond: Respond) -> None:
         """Merge a state into the copy or the hint, and answer when it is on disk.
@@ -87,6 +92,8 @@ class Replica(Part):
         def stored(error: DynamoError | None) -> None:
             respond(self.outcome(error or self.refusal(request)))
 
+        if not self._takes_writes:
+            raise NotReady("this node is leaving the cluster")
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)

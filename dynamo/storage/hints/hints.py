@@ -155,6 +155,11 @@ class HintStore(HintReader):
         self._is_closing = False
         self._idle: asyncio.Future[None] | None = None
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is no hint, and none is on its way to the disk."""
+        return not self._is_busy and not self.hints_held
+
     def speaks_of(self, key: bytes) -> bool:
         """Whether there is a hint of a key for any node, or one is on its way to the disk.
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.cluster.agreement import (
+from dynamo.core.moves.agreement import (
     Ballot,
     Promises,
     Proposal,

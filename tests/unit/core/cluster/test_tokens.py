@@ -8,12 +8,12 @@ from functools import cache
 from math import ceil
 
 import pytest
+from dynamo.core.cluster.token_search import Situation, fair_shares, search
+from dynamo.core.cluster.tokens import Joiner, choose_tokens
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.cluster.ring import Ring, RingMember
-from dynamo.core.cluster.token_search import Situation, fair_shares, search
-from dynamo.core.cluster.tokens import Joiner, choose_tokens
 from dynamo.core.ids import NodeId
 from dynamo.errors import ConfigError
 

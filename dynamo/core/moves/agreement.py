@@ -20,9 +20,13 @@ The proof needs three things from the caller:
 * A ballot has one proposal. A node takes its ballots from `Promises.next_ballot` and, before it
   asks others, votes on its own request and has that on disk, even if it is not one of the voters.
 * All proposers of an epoch know the same voters: those in the record of the epoch before.
+
+A voter that lost its disk does not count towards a majority. So that a cluster outlives the loss of
+half its machines, all voters that are not removed are as good as a majority. They share a voter
+with every majority, unless all of that majority were removed or have lost their disks.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Set
 from typing import Final, NamedTuple
 
 import msgpack
@@ -159,6 +163,13 @@ def _is_ballot_or_none(ballot: Ballot) -> bool:
     return ballot.is_valid or ballot == NO_BALLOT
 
 
+def is_quorum(answered: Mapping[NodeId, bool], voters: Set[NodeId], removed: Set[NodeId]) -> bool:
+    """Whether these voters can decide; given for each is whether it remembers its votes."""
+    if 2 * sum(answered.values()) > len(voters):
+        return True
+    return bool(answered) and answered.keys() >= voters - removed
+
+
 class Proposal:
     """One attempt to decide an epoch.
 
@@ -173,20 +184,32 @@ class Proposal:
             succeed, but need not. The next one needs a higher ballot.
     """
 
-    __slots__ = ("_value", "_voters", "_votes", "decided", "outbid", "request")
-
     def __init__(
-        self, epoch: int, ballot: Ballot, value: bytes, voters: Collection[NodeId]
+        self,
+        epoch: int,
+        ballot: Ballot,
+        value: bytes,
+        voters: Collection[NodeId],
+        removed: Set[NodeId] = frozenset(),
     ) -> None:
         self.request = VoteRequest(epoch, ballot, None)
         self.decided: bytes | None = None
         self.outbid: Ballot | None = None
         self._value = value
         self._voters = frozenset(voters)
+        self._removed = removed
+        self._remembers: dict[NodeId, bool] = {}
         self._votes: dict[NodeId, Vote] = {}  # those that say yes to `request`
 
-    def take(self, voter: NodeId, request: VoteRequest, vote: Vote) -> None:
-        """Count a voter's answer to `request`.
+    @property
+    def votes(self) -> int:
+        """How many voters have said yes to `request`."""
+        return len(self._votes)
+
+    def take(
+        self, voter: NodeId, request: VoteRequest, vote: Vote, *, remembers: bool = True
+    ) -> None:
+        """Count the answer to `request` of a voter, which `remembers` its votes or lost them.
 
         Answers to an earlier request, repeated ones and those of strangers change nothing.
         """
@@ -196,12 +219,13 @@ class Proposal:
             self.outbid = max(vote.promised, self.outbid or request.ballot)
             return
         self._votes[voter] = vote
-        if len(self._votes) <= len(self._voters) // 2:
+        self._remembers[voter] = remembers
+        if not is_quorum(self._remembers, self._voters, self._removed):
             return
         if request.value is None:
             latest = max(self._votes.values(), key=lambda vote: vote.accepted)
             value = self._value if latest.accepted == NO_BALLOT else latest.value
             self.request = request._replace(value=value)
-            self._votes = {}
+            self._votes, self._remembers = {}, {}
         else:
             self.decided = request.value

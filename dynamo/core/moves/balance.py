@@ -5,6 +5,7 @@ Nodes and zones are numbers here. A row is the list of nodes that hold one parti
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from math import ceil, floor
 from operator import gt, lt
 from typing import NamedTuple
@@ -16,7 +17,7 @@ _ROUNDING = 1e-6
 
 
 class ZoneRule(NamedTuple):
-    """How the copies of one partition spread over zones, as `ring.spread_over_zones` does it.
+    """How the copies of one partition spread over zones, as `spread_over_zones` does it.
 
     Each round takes one node of every zone that has one left. The last round may be incomplete.
 
@@ -83,10 +84,7 @@ def fair_shares(
         partitions * copies,
         partitions,
     )
-    rates = [
-        _solve(lambda rate, zone=zone: load(zone, rate), load_by_rule(zone, rate), partitions)
-        for zone in by_zone
-    ]
+    rates = [_solve(partial(load, zone), load_by_rule(zone, rate), partitions) for zone in by_zone]
     return [
         min(partitions, rates[zone] * weight) for weight, zone in zip(weights, zones, strict=True)
     ]
@@ -152,7 +150,7 @@ class Prefix:
         if taker in row:
             row[row.index(taker)] = holder
             row[place] = taker
-            row[: self.k] = spread_over_zones(row[: self.k], self._zones)
+            row[: self.k] = spread_over_zones(row[: self.k], self._zones.__getitem__)
         else:
             row[place] = taker
         self.loads[holder] -= 1

@@ -20,12 +20,10 @@ from typing import NamedTuple
 
 from mmh3 import hash64
 
-from dynamo.core.cluster.balance import Prefix
+from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import spread_over_zones
 from dynamo.core.ids import NodeId
-
-Replicas = tuple[NodeId, ...]
-"""The nodes that hold a partition; the first one owns it."""
+from dynamo.core.moves.balance import Prefix
 
 _CHOICES = 12
 """The places among which a node chooses. More of them spread the load of a lost node better."""
@@ -71,7 +69,7 @@ def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) 
     table.balance()
     assert not table.loads[nobody], "every place has a node"
     for row in rows:
-        row[:] = spread_over_zones(row, zones)
+        row[:] = spread_over_zones(row, zones.__getitem__)
     for k in range(copies - 1, 0, -1):
         Prefix(rows, weights, zones, k).balance()
     return [tuple([ids[node] for node in row]) for row in rows]

@@ -1,0 +1,175 @@
+"""`dynamo cluster`: plans, begins, follows and gives up changes of the members."""
+
+import asyncio
+import shlex
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from dynamo.bench.options import FiniteRange, asks_nodes
+from dynamo.client.answers import JsonObject
+from dynamo.client.client import Client
+from dynamo.client.reports import checked
+from dynamo.commands.moves_printing import print_preview, print_status
+from dynamo.commands.printing import Exit, print_json
+from dynamo.core.moves.report import MoveStatus, Preview
+
+TIMEOUT_S: Final = 30.0
+POLL_S: Final = 0.5
+
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print the answer as JSON.")
+
+
+def _names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
+    return [name.strip() for names in given for name in names.split(",")]
+
+
+def _pairs(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
+    pairs: dict[str, str] = {}
+    for pair in _names(ctx, option, given):
+        node, equals, value = pair.partition("=")
+        if not equals or node in pairs:
+            raise click.BadParameter(f"needs {option.metavar} once for each node, got {pair!r}")
+        pairs[node] = value
+    return pairs
+
+
+def _weights(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, int]:
+    pairs = _pairs(ctx, option, given)
+    return {node: click.INT(weight, option, ctx) for node, weight in pairs.items()}
+
+
+@click.group()
+def cluster() -> None:
+    """Add, replace and retire nodes while the cluster serves."""
+
+
+@cluster.command(
+    epilog="""\b
+Examples:
+  dynamo cluster change --leave n4,n5
+  dynamo cluster change --replace n2=n6 --weight n3=2
+  dynamo cluster change --commit 8f3a02c1"""
+)
+@asks_nodes
+@click.option("--join", metavar="NODES", multiple=True, callback=_names, help="Take them in.")
+@click.option(
+    "--leave",
+    metavar="NODES",
+    multiple=True,
+    callback=_names,
+    help="They hand over their data, and end.",
+)
+@click.option(
+    "--replace",
+    metavar="OLD=NEW",
+    multiple=True,
+    callback=_pairs,
+    help="NEW takes the places of OLD, which leaves, or counts as dead if it does not answer.",
+)
+@click.option(
+    "--dead",
+    metavar="NODES",
+    multiple=True,
+    callback=_names,
+    help="They will never return; the others take their share.",
+)
+@click.option(
+    "--weight",
+    metavar="NODE=NUMBER",
+    multiple=True,
+    callback=_weights,
+    help="Its share relative to others.",
+)
+@click.option("--zone", metavar="NODE=ZONE", multiple=True, callback=_pairs, help="Its new zone.")
+@click.option(
+    "--accept-loss",
+    metavar="PARTITIONS",
+    type=click.IntRange(0),
+    default=0,
+    help="Give up the keys that only dead nodes have, in so many partitions.",
+)
+@click.option("--commit", "plan", metavar="PLAN", help="Begin a plan that was shown before.")
+@_json_option
+def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) -> None:
+    """Show what some changes would do, or begin them with --commit.
+
+    All changes of one command are planned together. Without any, the plan evens out the shares.
+    """
+    if plan is None:
+        answer = _ask(urls, lambda client: client.plan_changes(changes))
+    elif any(changes.values()):
+        raise click.UsageError("--commit takes the changes from its plan: leave the others out")
+    else:
+        answer = _ask(urls, lambda client: client.commit_plan(plan))
+    preview = checked(answer, Preview)
+    if as_json:
+        print_json(answer)
+    elif plan is None:
+        print_preview(preview, _command(urls, "change", "--commit", preview.plan))
+    else:
+        click.echo(f"plan {plan} has begun; to follow it: {_command(urls, 'status')}")
+
+
+@cluster.command()
+@asks_nodes
+@click.option(
+    "--wait-s",
+    type=FiniteRange(min=0),
+    help="Wait at most so long until nothing moves and no node is leaving; exit with 5 otherwise.",
+)
+@_json_option
+def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
+    """Show each node's share, how far a move is, and what it waits for."""
+    answer = _ask(urls, lambda client: _when_settled(client, wait_s or 0.0))
+    now = checked(answer, MoveStatus)
+    if as_json:
+        print_json(answer)
+    else:
+        print_status(now)
+    if wait_s is not None and not _is_settled(now):
+        raise SystemExit(Exit.UNSETTLED)
+
+
+@cluster.command()
+@asks_nodes
+def abort(urls: list[str]) -> None:
+    """Give up the current move.
+
+    Partitions that have moved stay where they are, and so do new weights and zones. Copies of dead
+    nodes and for a changed n_val are made all the same.
+    """
+    now = checked(_ask(urls, Client.abort_move), MoveStatus)
+    click.echo("the move is given up; `dynamo cluster change` plans to even out the shares")
+    print_status(now)
+
+
+def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> JsonObject:
+    async def asked() -> JsonObject:
+        async with Client(urls, timeout_s=TIMEOUT_S) as client:
+            return await request(client)
+
+    return asyncio.run(asked())
+
+
+async def _when_settled(client: Client, wait_s: float) -> JsonObject:
+    clock_s = asyncio.get_running_loop().time
+    until_s = clock_s() + wait_s
+    while True:
+        answer = await client.cluster()
+        if clock_s() >= until_s or _is_settled(checked(answer, MoveStatus)):
+            return answer
+        await asyncio.sleep(POLL_S)
+
+
+def _is_settled(now: MoveStatus) -> bool:
+    return not now.moves and all(node.state in ("member", "waiting") for node in now.nodes)
+
+
+def _command(urls: Sequence[str], *arguments: str) -> str:
+    """Another command that asks the same nodes."""
+    source = click.get_current_context().get_parameter_source("urls")
+    nodes = ["--node", ",".join(urls)] if source is ParameterSource.COMMANDLINE else []
+    return shlex.join(["dynamo", "cluster", *arguments, *nodes])

@@ -1,0 +1,87 @@
+"""Prints the preview of a plan and the status of a move."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from rich.console import Console
+from rich.filesize import decimal
+
+from dynamo.commands.printing import table_of
+from dynamo.core.moves.report import MoveStatus, NodeShare, Preview
+
+_PARTITIONS_SHOWN_MAX: Final = 12
+
+
+def print_preview(preview: Preview, commit: str) -> None:
+    """Print what a plan does, and the command that begins it."""
+    headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
+    if preview.copies_moving:
+        headline += (
+            f": {decimal(preview.moving_bytes)}, about {duration(preview.duration_s)}"
+            f" if each node takes {decimal(preview.assumed_bytes_per_s)} a second"
+        )
+    notes = [("less safe", risk) for risk in preview.risks]
+    _print(headline, preview.nodes, [*notes, ("to do it", commit)])
+
+
+def print_status(status: MoveStatus) -> None:
+    """Print how far a move is, and what needs an operator."""
+    notes = [
+        ("waits", f"for {wait.node} with {wait.partitions} partitions: it {wait.reason}")
+        for wait in status.waits
+    ]
+    if status.waits:
+        notes.append(("", "if a node will never return: dynamo cluster change --dead NODE"))
+    needed, reached = status.majority.needed, status.majority.reached
+    if reached < needed:
+        notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
+    if waiting := ",".join(status.waiting):
+        notes.append(("not taken in", f"{waiting}: dynamo cluster change --join {waiting}"))
+    if shared := status.zones_shared:
+        shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
+        more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
+        notes.append(("less safe", f"{len(shared)} partitions lack a zone: {shown}{more}"))
+    _print(f"epoch {status.epoch}   {progress(status)}", status.nodes, notes)
+
+
+def progress(status: MoveStatus) -> str:
+    """How far a move is, in one line."""
+    if not status.moves:
+        return "nothing moves"
+    if not status.copies_moving:
+        return f"the replicas of {len(status.moves)} partitions are being compared"
+    copies = status.copies_done + status.copies_moving
+    estimate = "" if status.left_s is None else f", about {duration(status.left_s)}"
+    return (
+        f"{status.copies_done} of {copies} copies done, {decimal(status.bytes_left)} left{estimate}"
+    )
+
+
+def duration(seconds: float) -> str:
+    """A rough time."""
+    if seconds < 90:
+        return f"{max(seconds, 1):.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
+
+
+def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
+    table = table_of("node", "state", "zone", "weight", "copies", "then", "data then", "room now")
+    for node in nodes:
+        numbers = map(str, (node.weight, node.copies_now, node.copies_then))
+        room = "?" if node.room_bytes is None else decimal(node.room_bytes)
+        table.add_row(node.node, node.state, node.zone, *numbers, decimal(node.bytes_then), room)
+    console = Console(markup=False, emoji=False, highlight=False, soft_wrap=True)
+    console.print(headline)
+    console.print(table)
+    for label, note in (*_zones(nodes), *notes):
+        console.print(f"{label:<12}  {note}")
+
+
+def _zones(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
+    zones = sorted({node.zone for node in nodes})
+    lines = []
+    for zone in zones if len(zones) > 1 else ():
+        now = sum(node.copies_now for node in nodes if node.zone == zone)
+        then = sum(node.copies_then for node in nodes if node.zone == zone)
+        lines.append((f"zone {zone}" if zone else "no zone", f"{now} copies, then {then}"))
+    return lines

@@ -1,0 +1,95 @@
+"""The number of replicas with which the keys of each bucket are placed.
+
+A bucket's `n_val` is a property: any node changes it, and the others hear of it sooner or later. If
+requests went by it alone, a raised `n_val` would make empty nodes replicas. So the placement has
+its own numbers, which follow the properties by a move like any other.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple, TypeVar
+
+from dynamo.core.ids import prefixes_of
+
+_T = TypeVar("_T")
+
+
+class ReplicaCount(NamedTuple):
+    """How many nodes hold a key.
+
+    Attributes:
+        n: the number from now on.
+        former: the number before the last change. Partitions go by both until they have moved.
+    """
+
+    n: int
+    former: int
+
+
+Counts = Mapping[bytes, ReplicaCount]
+"""By the prefix of their encoded keys: all types, and the buckets that differ from their type."""
+
+
+class NVals(NamedTuple):
+    """What the properties say, by prefix as in `Counts`.
+
+    Attributes:
+        now: the `n_val` of types and buckets.
+        initial: that with which each type was created. It counts until a placement lists the type.
+    """
+
+    now: Mapping[bytes, int]
+    initial: Mapping[bytes, int]
+
+
+def entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
+    """The entry for an encoded key or a prefix: that of its bucket, or else that of its type."""
+    bucket, bucket_type = prefixes_of(key)
+    return table.get(bucket) or table.get(bucket_type)
+
+
+def settled(ns: Mapping[bytes, int]) -> Counts:
+    """Counts that have always been these."""
+    return {prefix: ReplicaCount(n, n) for prefix, n in sorted(ns.items())}
+
+
+def following(counts: Counts, n_vals: NVals) -> Counts:
+    """The counts of a move that brings all buckets to their `n_val`."""
+    known = {**settled(n_vals.initial), **counts}
+    after = {
+        prefix: ReplicaCount(entry_of(n_vals.now, prefix) or count.n, count.n)
+        for prefix in sorted({*known, *n_vals.now})
+        if (count := entry_of(known, prefix))
+    }
+    return {
+        prefix: count
+        for prefix, count in after.items()
+        if (of_type := prefixes_of(prefix)[1]) == prefix or after.get(of_type) != count
+    }
+
+
+class Overrides:
+    """Finds the requests that cannot go by the N that they name.
+
+    Attributes:
+        is_changing: some bucket is not placed by its `n_val` yet.
+    """
+
+    def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
+        """`is_moving`: whether some partitions still go by the former counts too."""
+        known = {**settled(n_vals.initial), **counts}
+        table: dict[bytes, tuple[ReplicaCount, bool]] = {}
+        for prefix in {*known, *n_vals.now}:
+            if count := entry_of(known, prefix):
+                is_behind = count.n != (entry_of(n_vals.now, prefix) or count.n)
+                table[prefix] = count, is_behind or (is_moving and count.n != count.former)
+        self.is_changing = any(is_changing for _, is_changing in table.values())
+        has_changed = any(count.n != count.former for count in counts.values())
+        self._table = table if self.is_changing or has_changed else {}
+
+    def of(self, key: bytes, n: int) -> ReplicaCount | None:
+        """The count that a request for n replicas of an encoded key goes by; None if it is n."""
+        if not self._table or (entry := entry_of(self._table, key)) is None:
+            return None
+        count, is_changing = entry
+        # A request that began before the change still names the former number.
+        return count if is_changing or n == count.former != count.n else None

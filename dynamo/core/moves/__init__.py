@@ -1,0 +1,1 @@
+"""How one placement follows from another: who gets what, when, and who decides it."""

@@ -1,0 +1,173 @@
+"""Changes of the members that an operator asks for, planned together: no copy moves twice."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from dynamo.core.cluster.placement import (
+    WEIGHT_MAX,
+    ZONE_CHARS_MAX,
+    Placement,
+    Seat,
+    SeatState,
+)
+from dynamo.core.ids import NodeId
+from dynamo.core.moves import transitions
+from dynamo.core.moves.due import with_enough_staying
+from dynamo.core.moves.report import shares_of, without_live_copy
+from dynamo.core.moves.survey import Survey
+from dynamo.errors import BadRequest
+
+
+class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """What is asked for. Nothing means that all members shall have their share again.
+
+    Attributes:
+        join: nodes that wait, to be taken in.
+        leave: members that hand over what they hold, and end.
+        replace: by member, the node that takes its places. The member leaves if it answers, and is
+            dead otherwise.
+        dead: members that will not return.
+        weight: new shares of the load, relative to others.
+        zone: new zones.
+        accept_loss: the number of partitions in which keys have all their replicas on dead members.
+    """
+
+    join: Sequence[NodeId] = ()
+    leave: Sequence[NodeId] = ()
+    replace: Mapping[NodeId, NodeId] = msgspec.field(default_factory=dict)
+    dead: Sequence[NodeId] = ()
+    weight: Mapping[NodeId, int] = msgspec.field(default_factory=dict)
+    zone: Mapping[NodeId, str] = msgspec.field(default_factory=dict)
+    accept_loss: int = 0
+
+
+class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The request to begin a plan."""
+
+    plan: str
+
+
+def planned(changes: Changes, survey: Survey) -> Placement:
+    """The next placement, in which these changes begin.
+
+    Raises:
+        BadRequest: they cannot be done, or would cost data.
+    """
+    placement = survey.placement
+    _check_names(changes, survey)
+    check_can_decide(survey)
+    dead = {*changes.dead, *changes.replace} - survey.told.keys()
+    if placement.targets and not dead:
+        raise BadRequest(
+            f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
+        )
+    members = _members_after(changes, survey, dead)
+    if _only_replaces(changes, placement, members):
+        wanted = transitions.with_successors(placement, changes.replace)
+        after = transitions.moved(placement, members, wanted)
+    else:
+        after = transitions.dealt(placement, members, changes.replace)
+    if dead:
+        _check_loss(after, changes.accept_loss)
+    _check_room(after, survey)
+    return after
+
+
+def check_can_decide(survey: Survey) -> None:
+    """Check that a next placement can be decided now.
+
+    Raises:
+        BadRequest: it cannot.
+    """
+    voters = survey.placement.voters
+    if not survey.can_decide:
+        silent = sorted(voters - survey.told.keys() - survey.removed)
+        raise BadRequest(
+            f"a change needs the votes of {len(voters) // 2 + 1} of {len(voters)} members, and"
+            f" {len(voters & survey.told.keys())} answer. Start {', '.join(silent)}, or use"
+            " `dynamo remove` on those that will never run again"
+        )
+    if survey.placement.is_of_tokens:
+        raise BadRequest("the members are still agreeing on their first placement: try again")
+
+
+def _check_names(changes: Changes, survey: Survey) -> None:
+    if same := [old for old, new in changes.replace.items() if old == new]:
+        raise BadRequest(
+            f"{same[0]:.64} needs no plan to replace itself: start it with an empty data directory"
+        )
+    coming = [*changes.join, *changes.replace.values()]
+    going = [*changes.leave, *changes.dead, *changes.replace]
+    if twice := [node for node, count in Counter(coming + going).items() if count > 1]:
+        raise BadRequest(f"{twice[0]:.64} is named twice")
+    for node in coming:
+        if node not in survey.told or not survey.told[node].seat.voter:
+            raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
+    members = survey.members
+    for node in (*going, *changes.weight, *changes.zone):
+        if node not in coming and (node not in members or members[node].state is SeatState.GONE):
+            raise BadRequest(f"{node:.64} is not a member")
+    for node in changes.leave:
+        if node not in survey.told:
+            raise BadRequest(f"{node} does not answer: start it, or declare it dead")
+    for node in changes.dead:
+        if node in survey.told:
+            raise BadRequest(f"{node} is up: let it leave, so that it hands over what it holds")
+
+
+def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[NodeId, Seat]:
+    members, n = survey.members, survey.placement.n_max
+    for node in (*changes.join, *changes.replace.values()):
+        members[node] = members.get(node, survey.told[node].seat)._replace(state=SeatState.STAYS)
+    for node in (*changes.leave, *changes.dead, *changes.replace):
+        state = SeatState.GONE if node in dead else SeatState.LEAVES
+        members[node] = members[node]._replace(state=state)
+    for node, weight in changes.weight.items():
+        if not 0 < weight <= WEIGHT_MAX:
+            raise BadRequest(f"the weight of {node} must be 1 to {WEIGHT_MAX}, got {weight}")
+        members[node] = members[node]._replace(weight=weight)
+    for node, zone in changes.zone.items():
+        if len(zone) > ZONE_CHARS_MAX:
+            raise BadRequest(f"a zone has at most {ZONE_CHARS_MAX} characters, got {len(zone)}")
+        members[node] = members[node]._replace(zone=zone)
+    if dead and not changes.leave:
+        members = with_enough_staying(members, n)
+    left = sum(seat.state is SeatState.STAYS for seat in members.values())
+    if left < min(n, len(survey.placement.staying)):
+        raise BadRequest(
+            f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"
+            " lower n_val first"
+        )
+    return members
+
+
+def _only_replaces(changes: Changes, placement: Placement, members: Mapping[NodeId, Seat]) -> bool:
+    """Whether new nodes take the places of their equals, so that nothing else has to move."""
+    if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
+        return False
+    return bool(changes.replace) and all(
+        new not in placement.nodes
+        and old in placement.staying
+        and (members[new].weight, members[new].zone) == (members[old].weight, members[old].zone)
+        for old, new in changes.replace.items()
+    )
+
+
+def _check_loss(after: Placement, accepted: int) -> None:
+    lost = without_live_copy(after)
+    if lost and lost != accepted:
+        raise BadRequest(
+            f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
+            f" members. Start one of these, or give the keys up with --accept-loss {lost}"
+        )
+
+
+def _check_room(after: Placement, survey: Survey) -> None:
+    for share in shares_of(after, survey.told):
+        if share.room_bytes is not None and share.incoming_bytes > share.room_bytes:
+            raise BadRequest(
+                f"{share.node} needs room for about {share.incoming_bytes:,} bytes,"
+                f" and has room for {share.room_bytes:,}"
+            )

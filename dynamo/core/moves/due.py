@@ -1,0 +1,80 @@
+"""The next placement that a cluster needs without an operator asking for it."""
+
+from collections.abc import Collection
+
+from dynamo.core.cluster.placement import Placement, Seat, SeatState
+from dynamo.core.cluster.replica_counts import NVals, following
+from dynamo.core.ids import NodeId
+from dynamo.core.moves import transitions
+from dynamo.core.moves.survey import Survey
+
+
+def due(
+    survey: Survey,
+    n_vals: NVals,
+    *,
+    may_admit: bool,
+    may_switch_some: bool,
+    overdue: Collection[NodeId] = (),
+) -> Placement | None:
+    """The next placement; None if the current one is right.
+
+    Args:
+        survey: the cluster now.
+        n_vals: the numbers of replicas that the properties ask for.
+        may_admit: whether new nodes are taken in now, or others may be about to come.
+        may_switch_some: whether an epoch is worth it for only a part of what moves.
+        overdue: joiners that have been away for too long.
+    """
+    placement, members = survey.placement, survey.members
+    if placement.is_of_tokens:
+        return transitions.recorded(placement, members, n_vals.now) if survey.is_unanimous else None
+
+    for node in overdue:
+        if members[node].state is SeatState.STAYS:
+            members[node] = members[node]._replace(state=SeatState.WAITS)
+    strangers = survey.strangers if may_admit else {}
+    joining = {node: seat for node, seat in strangers.items() if seat.state is SeatState.STAYS}
+    if joining or _is_misdealt(placement, members):
+        members = with_enough_staying(members | joining, placement.n_max)
+        return transitions.dealt(placement, members)
+
+    copied = [partition for partition in placement.targets if not survey.behind(partition)]
+    if copied and (may_switch_some or len(copied) == len(placement.targets)):
+        return transitions.switched(placement, members, copied)
+
+    if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):
+        return transitions.resized(placement, members, following(placement.counts, n_vals))
+
+    # A proposal that was left half way is decided now, not by surprise at the next change.
+    if members != placement.members or any(said.is_undecided for said in survey.told.values()):
+        return transitions.seated(placement, members)
+    return None
+
+
+def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
+    """Whether a type is new, or a bucket has another `n_val` than it is placed with."""
+    return not n_vals.initial.keys() <= placement.counts.keys() or any(
+        count.n != count.former for count in following(placement.counts, n_vals).values()
+    )
+
+
+def with_enough_staying(members: dict[NodeId, Seat], n: int) -> dict[NodeId, Seat]:
+    """The same members, but nobody leaves if so many have died that n replicas need them."""
+    if len(_staying(members)) >= n:
+        return members
+    return {
+        node: seat._replace(state=SeatState.STAYS) if seat.state is SeatState.LEAVES else seat
+        for node, seat in members.items()
+    }
+
+
+def _is_misdealt(placement: Placement, members: dict[NodeId, Seat]) -> bool:
+    """Whether a partition is meant for a node that does not stay, or for too few."""
+    staying = _staying(members)
+    copies = min(placement.n_max, len(staying))
+    return any(len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted)
+
+
+def _staying(members: dict[NodeId, Seat]) -> set[NodeId]:
+    return {node for node, seat in members.items() if seat.state is SeatState.STAYS}

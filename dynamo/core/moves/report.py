@@ -1,0 +1,232 @@
+"""What a change would do and how far a move is, for an operator to read.
+
+A *copy* is one replica of one partition: 256 partitions with N=3 are 768 copies. Sizes are
+estimates that take all copies for equally large.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final, Literal
+
+import msgspec
+
+from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.survey import Progress, Survey
+
+ASSUMED_BYTES_PER_S: Final = 5_000_000
+"""The pace of one node in a preview. The real one depends on the load; a status has it."""
+
+State = Literal["waiting", "joining", "member", "leaving", "dead"]
+
+_STATES: Final[Mapping[SeatState, State]] = {
+    SeatState.STAYS: "member",
+    SeatState.WAITS: "waiting",
+    SeatState.LEAVES: "leaving",
+    SeatState.GONE: "dead",
+}
+
+
+class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
+    """A member's part of the data, now and at the end. Sizes that it did not tell are null."""
+
+    node: NodeId
+    zone: str
+    weight: int
+    state: State
+    copies_now: int
+    copies_then: int
+    bytes_now: int | None
+    bytes_then: int
+    incoming_bytes: int
+    room_bytes: int | None
+
+
+class Move(msgspec.Struct, frozen=True, kw_only=True):
+    """A moving partition: who loses it, who gains it, and the share of its nodes that is done."""
+
+    partition: int
+    from_: list[NodeId] = msgspec.field(name="from")
+    to: list[NodeId]
+    done: float
+
+
+class Wait(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that holds up some partitions, and why."""
+
+    node: NodeId
+    partitions: int
+    reason: str
+
+
+class Majority(msgspec.Struct, frozen=True, kw_only=True):
+    """The voters that the next placement needs, and those that answer."""
+
+    needed: int
+    reached: int
+
+
+class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """How far the current move is. `copies_moving` are left to make, `copies_done` are made.
+
+    `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
+    in one zone although another zone has none.
+    """
+
+    epoch: int
+    copies: int
+    copies_moving: int
+    copies_done: int
+    bytes_left: int
+    left_s: float | None
+    waiting: list[NodeId]
+    waits: list[Wait]
+    majority: Majority
+    zones_shared: list[int]
+    moves: list[Move]
+    nodes: list[NodeShare]
+
+
+class Preview(msgspec.Struct, frozen=True, kw_only=True):
+    """What a plan does. `risks` says in sentences what is less safe, or what the plan waits for."""
+
+    plan: str
+    copies: int
+    copies_moving: int
+    moving_bytes: int
+    duration_s: float
+    assumed_bytes_per_s: int
+    risks: list[str]
+    nodes: list[NodeShare]
+
+
+def status_of(survey: Survey) -> MoveStatus:
+    """How far the current move is."""
+    placement, told = survey.placement, survey.told
+    behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
+    left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
+    waits = _waits(survey, behind)
+    paces_s = {node: told[node].copy_s if node in told else 0.0 for node in left}
+    is_steady = left and not waits and all(paces_s.values())
+    reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
+    paused = [node for node, seat in placement.members.items() if seat.state is SeatState.WAITS]
+    return MoveStatus(
+        epoch=placement.epoch,
+        copies=sum(map(len, placement.wanted)),
+        copies_moving=left.total(),
+        copies_done=placement.copies_done + _incoming(placement).total() - left.total(),
+        bytes_left=left.total() * _copy_bytes(placement, told),
+        left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
+        waiting=sorted([*survey.strangers, *paused]),
+        waits=waits,
+        majority=Majority(
+            needed=min(majority, reached) if survey.can_decide else max(majority, reached + 1),
+            reached=reached,
+        ),
+        zones_shared=_zones_shared(placement),
+        moves=[_move(placement, partition, len(nodes)) for partition, nodes in behind.items()],
+        nodes=shares_of(placement, told),
+    )
+
+
+def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> Preview:
+    """What it means if `after` is decided."""
+    incoming, copy_bytes = _incoming(after), _copy_bytes(after, told)
+    return Preview(
+        plan=plan,
+        copies=sum(map(len, after.wanted)),
+        copies_moving=incoming.total(),
+        moving_bytes=incoming.total() * copy_bytes,
+        duration_s=round(max(incoming.values(), default=0) * copy_bytes / ASSUMED_BYTES_PER_S, 1),
+        assumed_bytes_per_s=ASSUMED_BYTES_PER_S,
+        risks=_risks(after, told),
+        nodes=shares_of(after, told),
+    )
+
+
+def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[NodeShare]:
+    """The part of each member."""
+    now = Counter(node for nodes in placement.replicas for node in nodes)
+    then = Counter(node for nodes in placement.wanted for node in nodes)
+    incoming, copy_bytes = _incoming(placement), _copy_bytes(placement, told)
+    return [
+        NodeShare(
+            node=node,
+            zone=seat.zone,
+            weight=seat.weight,
+            state="joining" if node in placement.joiners else _STATES[seat.state],
+            copies_now=now[node],
+            copies_then=then[node],
+            bytes_now=told[node].held_bytes if node in told else None,
+            bytes_then=then[node] * copy_bytes,
+            incoming_bytes=incoming[node] * copy_bytes,
+            room_bytes=told[node].room_bytes if node in told else None,
+        )
+        for node, seat in sorted(placement.members.items())
+        if seat.state is not SeatState.GONE or now[node]
+    ]
+
+
+def without_live_copy(placement: Placement) -> int:
+    """The number of partitions in which some keys have all their replicas on dead members."""
+    n, gone = placement.n_min, placement.gone
+    return sum(gone.issuperset(nodes[:n]) for nodes in placement.replicas)
+
+
+def _incoming(placement: Placement) -> Counter[NodeId]:
+    return Counter(node for p in placement.targets for node in placement.newcomers(p))
+
+
+def _copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
+    """The size of one copy, by the node with the smallest ones: others may hold leftovers."""
+    now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
+    return min((told[node].held_bytes // copies for node, copies in now.items()), default=0)
+
+
+def _move(placement: Placement, partition: int, behind: int) -> Move:
+    new = placement.targets[partition]
+    return Move(
+        partition=partition,
+        from_=[node for node in placement.replicas[partition] if node not in new],
+        to=placement.newcomers(partition),
+        done=round(1 - behind / len(new), 2),
+    )
+
+
+def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
+    told, held_up = survey.told, Counter[NodeId]()
+    for partition, nodes in behind.items():
+        if nodes:
+            silent = {*nodes, *survey.placement.replicas[partition]} - told.keys() - survey.removed
+            held_up.update(silent or [n for n in nodes if n in told and told[n].obstacle])
+    return [
+        Wait(node=n, partitions=count, reason=told[n].obstacle if n in told else "does not answer")
+        for n, count in sorted(held_up.items())
+    ]
+
+
+def _zones_shared(placement: Placement) -> list[int]:
+    members = placement.members
+    zones = len({members[node].zone for node in placement.staying})
+    return [
+        partition
+        for partition, nodes in enumerate(placement.replicas)
+        if len({members[node].zone for node in nodes}) < min(len(nodes), zones)
+    ]
+
+
+def _risks(after: Placement, told: Mapping[NodeId, Progress]) -> list[str]:
+    risks = []
+    if dead := after.gone & after.voters:
+        names = ", ".join(sorted(dead))
+        thinned = sum(not dead.isdisjoint(nodes) for nodes in after.replicas)
+        risks.append(f"until the end, {thinned} partitions lack the copies of {names}")
+        risks.append(f"writes that only {names} had are lost, such as some with w=1")
+    if lost := without_live_copy(after):
+        risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
+    if silent := sorted(after.nodes - after.gone - told.keys()):
+        risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")
+    zones = {after.members[node].zone for node in after.staying}
+    if 1 < len(zones) < after.n_max:
+        risks.append(f"with {len(zones)} zones, some of {after.n_max} replicas share one")
+    return risks

@@ -1,0 +1,139 @@
+"""The steps from one placement to the next.
+
+    partition    settled {O} --> moving {O, M} --> settled {M}       switched
+                                      |----------> settled {O}       given up
+                                      '----------> moving {O, M'}    another target
+
+Every step keeps one of the sets of each partition, which the proof in `core/cluster/placement.py`
+needs. Any other order of a partition's nodes is a move too, since buckets with fewer replicas use
+only the first ones.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from types import MappingProxyType
+
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState, first
+from dynamo.core.cluster.replica_counts import Counts, settled
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.dealing import Share, deal
+
+Members = Mapping[NodeId, Seat]
+
+
+def founded(members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int) -> Placement:
+    """The first placement of a new cluster, whose buckets have these numbers of replicas."""
+    replicas = deal([()] * partitions, _shares(members), max(ns.values()))
+    return replace(first(members, replicas, born_ms=born_ms), counts=settled(ns))
+
+
+def recorded(of_tokens: Placement, members: Members, ns: Mapping[bytes, int]) -> Placement:
+    """The first decided placement of a cluster that had tokens. Every key stays where it is."""
+    n_max = max(ns.values())
+    replicas = [nodes[:n_max] for nodes in of_tokens.replicas]
+    return replace(seated(of_tokens, members), replicas=replicas, counts=settled(ns))
+
+
+def seated(placement: Placement, members: Members) -> Placement:
+    """The members are these, and no further partition moves."""
+    return replace(
+        placement,
+        epoch=placement.epoch + 1,
+        members=members,
+        has_grown=placement.has_grown or len(members) > 1,
+    )
+
+
+def dealt(
+    placement: Placement,
+    members: Members,
+    successors: Mapping[NodeId, NodeId] = MappingProxyType({}),
+) -> Placement:
+    """Partitions begin to move so that each of these members has its share.
+
+    Args:
+        placement: the current one.
+        members: all from now on, including those that must give up what they hold.
+        successors: by member, the node that takes its places.
+    """
+    shares = _shares(members)
+    wanted = with_successors(placement, successors)
+    for partition in placement.targets:
+        newcomers = set(wanted[partition]).difference(placement.replicas[partition])
+        if not newcomers <= shares.keys():  # the old nodes keep their places if they can
+            wanted[partition] = placement.replicas[partition]
+    return moved(placement, members, deal(wanted, shares, placement.n_max))
+
+
+def with_successors(placement: Placement, successors: Mapping[NodeId, NodeId]) -> list[Replicas]:
+    """Who will hold each partition if some nodes take the places of others."""
+    return [tuple(successors.get(node, node) for node in nodes) for nodes in placement.wanted]
+
+
+def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
+    """Partitions begin to move to these nodes."""
+    after = seated(placement, members)
+    targets = {
+        partition: nodes
+        for partition, nodes in enumerate(wanted)
+        if nodes != placement.replicas[partition] or partition in placement.resizing
+    }
+    changed = [
+        epoch if targets.get(partition) == placement.targets.get(partition) else after.epoch
+        for partition, epoch in enumerate(placement.changed)
+    ]
+    copies_done = placement.copies_done if targets else 0
+    return replace(after, targets=targets, changed=changed, copies_done=copies_done)
+
+
+def resized(placement: Placement, members: Members, counts: Counts) -> Placement:
+    """Buckets get other numbers of replicas, or new types get theirs."""
+    assert not placement.resizing, "the former counts are still needed"
+    before = replace(placement, counts=counts)
+    if any(count.n != count.former for count in counts.values()):
+        partitions = len(placement.replicas)
+        changed = [placement.epoch + 1] * partitions
+        before = replace(before, resizing=frozenset(range(partitions)), changed=changed)
+    if before.n_max > placement.n_max:
+        return dealt(before, members)
+    return moved(before, members, [nodes[: before.n_max] for nodes in before.wanted])
+
+
+def switched(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
+    """The new replicas of these partitions serve them alone."""
+    after = seated(placement, members)
+    replicas, changed, targets = [*after.replicas], [*after.changed], {**after.targets}
+    for partition in partitions:
+        replicas[partition] = targets.pop(partition)
+        changed[partition] = after.epoch
+    copies = sum(len(placement.newcomers(partition)) for partition in partitions)
+    return replace(
+        after,
+        replicas=replicas,
+        targets=targets,
+        changed=changed,
+        resizing=after.resizing.difference(partitions),
+        copies_done=after.copies_done + copies if targets else 0,
+    )
+
+
+def given_up(placement: Placement) -> Placement:
+    """Partitions that still move stay where they are.
+
+    Leavers that still serve something stay, and joiners that serve nothing yet wait.
+    """
+    members = dict(placement.members)
+    for node, seat in placement.members.items():
+        if seat.state is SeatState.LEAVES and node in placement.voters:
+            members[node] = seat._replace(state=SeatState.STAYS)
+        elif node in placement.joiners:
+            members[node] = seat._replace(state=SeatState.WAITS)
+    return moved(placement, members, placement.replicas)
+
+
+def _shares(members: Members) -> dict[NodeId, Share]:
+    return {
+        node: Share(seat.weight, seat.zone)
+        for node, seat in members.items()
+        if seat.state is SeatState.STAYS
+    }

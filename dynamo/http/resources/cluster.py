@@ -1,0 +1,62 @@
+"""The handlers for `/admin/cluster`, which change the members.
+
+/admin/cluster          GET tells how far the current move is
+/admin/cluster/plans    POST shows what some changes would do, such as {"leave":["n2"]}
+/admin/cluster/commit   POST begins a plan: {"plan":"8f3a02c1"}
+/admin/cluster/abort    POST gives up what still moves
+"""
+
+from typing import TypeVar
+
+import msgspec
+
+from dynamo.core.moves.changes import Changes, Commit
+from dynamo.errors import BadRequest
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.reply import JSON, VARY, Reply
+from dynamo.http.request import Request
+from dynamo.http.routes import Target
+from dynamo.node.node import Node
+
+_T = TypeVar("_T")
+
+
+class ClusterChanges:
+    """Handlers for `/admin/cluster`."""
+
+    def __init__(self, node: Node, bodies: BodyReader) -> None:
+        self._plans = node.plans
+        self._bodies = bodies
+
+    async def status(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of the current move."""
+        return _reply(await self._plans.status())
+
+    async def plan(self, request: Request, target: Target, query: str) -> Reply:
+        """Show what some changes would do."""
+        body = await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        return _reply(await self._plans.plan(_decoded(body, Changes)))
+
+    async def commit(self, request: Request, target: Target, query: str) -> Reply:
+        """Begin a plan."""
+        body = await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        return _reply(await self._plans.commit(_decoded(body, Commit).plan))
+
+    async def abort(self, request: Request, target: Target, query: str) -> Reply:
+        """Give up what still moves."""
+        return _reply(await self._plans.abort())
+
+
+def _decoded(body: bytes, wanted: type[_T]) -> _T:
+    try:
+        return msgspec.json.decode(body, type=wanted)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise BadRequest(f"the body is not as /openapi.json says: {error!s:.200}") from error
+
+
+def _reply(report: msgspec.Struct) -> Reply:
+    return Reply(200, JSON + VARY, msgspec.json.encode(report))

@@ -1,0 +1,140 @@
+"""Puts together the parts with which a cluster is founded, grows and shrinks (`placement/`).
+
+plans, steering      what the next placement should be: by an operator's word, or because it is due
+    |
+surveys, proposer    how far everybody is; the vote
+    |
+copying, leaving     this node's own part in a move
+"""
+
+import random
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.config import NodeConfig
+from dynamo.core.cluster.placement import Seat, SeatState
+from dynamo.core.moves.survey import Progress
+from dynamo.core.moves.transitions import founded
+from dynamo.node.calls import Send
+from dynamo.node.maintenance import Maintenance
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publishing import Publisher
+from dynamo.node.part import Part
+from dynamo.node.placement.copying import Copying
+from dynamo.node.placement.inventory import Inventory
+from dynamo.node.placement.leaving import Leaving
+from dynamo.node.placement.plans import Plans
+from dynamo.node.placement.proposer import Proposer
+from dynamo.node.placement.steering import Steering
+from dynamo.node.placement.surveys import Surveys
+from dynamo.node.placement.voter import Voter
+from dynamo.node.stores import Stores
+from dynamo.storage.engine import Engine
+
+FOUNDING_TRIES: Final = 20
+"""How often the founder asks for nodes that are not ready, before it begins without them."""
+
+
+class Elasticity:
+    """This node's part in changes of the placement.
+
+    Attributes:
+        parts: all of them.
+        voter: votes on placements.
+        copying: copies partitions to this node.
+        leaving: empties this node.
+        plans: changes the members.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        engine: Engine,
+        stores: Stores,
+        maintenance: Maintenance,
+        publisher: Publisher,
+        send: Send,
+        rng: random.Random,
+        clock_s: Callable[[], float],
+        wall_ms: Callable[[], int],
+        config: NodeConfig,
+        *,
+        requests_at_work: Callable[[], int],
+        take_writes: Callable[[bool], None],
+    ) -> None:
+        self._view = view
+        self._engine = engine
+        self._publisher = publisher
+        self._wall_ms = wall_ms
+        self._config = config
+        self._founding_tries = 0
+        pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
+        self.voter = Voter(view, engine, rng, disk_was_lost=stores.refill.disk_was_lost)
+        self.copying = Copying(
+            view, stores.trees, stores.objects, pulling, send, clock_s, call_timeout_s=timeout_s
+        )
+        self.leaving = Leaving(
+            view,
+            stores.trees,
+            stores.hints,
+            send,
+            pacer,
+            requests_at_work=requests_at_work,
+            take_writes=take_writes,
+            call_timeout_s=timeout_s,
+        )
+        self._surveys = Surveys(view, send, self._progress)
+        proposer = Proposer(view, self.voter, send, publisher, rng)
+        self.plans = Plans(self._surveys, proposer)
+        self.parts: list[Part] = [
+            self.voter,
+            self.copying,
+            self.leaving,
+            self._surveys,
+            self.plans,
+            Steering(view, self._surveys, proposer, clock_s),
+            Inventory(
+                stores.trees,
+                pacer,
+                partitions=view.ring.partitions,
+                page_bytes_max=pulling.page_bytes_max,
+            ),
+        ]
+
+    def _progress(self) -> Progress:
+        self.voter.store_id()
+        config, copying, size = self._config, self.copying, self._engine.size
+        state = SeatState.WAITS if config.join == "ask" else SeatState.STAYS
+        return Progress(
+            epoch=self._view.ring.epoch,
+            seat=Seat(config.weight, config.zone, self.voter.id, state),
+            copied=frozenset(copying.copied),
+            copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
+            obstacle=copying.obstacle,
+            is_empty=self.leaving.is_empty,
+            is_undecided=self.voter.is_undecided,
+            facts=self._view.facts.hash,
+            held_bytes=size.held_bytes,
+            room_bytes=max(size.room_bytes, 0),
+        )
+
+    async def found(self) -> None:
+        """Try to make the first placement, of the nodes that are there (`membership/joining.py`).
+
+        Raises:
+            DynamoError: it cannot be stored.
+        """
+        view, told = self._view, await self._surveys.ask_all()
+        if view.ring.placement is not None or any(said.epoch for said in told.values()):
+            return
+        members = {
+            node: said.seat._replace(state=SeatState.STAYS)
+            for node, said in told.items()
+            if said.seat.voter or node == view.me
+        }
+        self._founding_tries += 1
+        is_complete = self.voter.id and view.peers() <= members.keys()
+        if view.me in members and (is_complete or self._founding_tries > FOUNDING_TRIES):
+            born_ms = max(self._wall_ms(), 1)
+            placement = founded(members, view.ring.partitions, view.n_vals.now, born_ms)
+            await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

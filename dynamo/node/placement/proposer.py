@@ -1,0 +1,114 @@
+"""Has the next placement decided by the voters (`core/moves/agreement.py`), and publishes it."""
+
+import asyncio
+import logging
+import random
+from typing import Final
+
+from dynamo.core.cluster.facts import decode_fact, encode_fact
+from dynamo.core.cluster.placement import Placement, decode_placement
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.agreement import Ballot, Proposal, Vote
+from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
+from dynamo.node.calls import Send, committed
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publishing import Publisher
+from dynamo.node.placement.voter import Voter
+from dynamo.rpc.messages import AskVote, Reply, VoteGiven
+
+log = logging.getLogger(__name__)
+
+VOTE_S_MAX: Final = 2.0
+
+TRIES: Final = 5
+"""How often a proposal is made if those of other nodes outbid it."""
+
+PAUSE_S_MAX: Final = 0.2
+"""The longest pause between two tries. It is random, so that one proposer gets through."""
+
+_STEP_MAX: Final = 2**20
+"""Ballots rise by a random step, so that a node which lost its disk does not use one twice."""
+
+
+class Proposer:
+    """Proposes placements."""
+
+    def __init__(
+        self, view: ClusterView, voter: Voter, send: Send, publisher: Publisher, rng: random.Random
+    ) -> None:
+        self._view = view
+        self._voter = voter
+        self._send = send
+        self._publisher = publisher
+        self._rng = rng
+
+    async def decide(self, now: Placement, wanted: Placement) -> None:
+        """Have `wanted` decided as the placement after `now`, and tell all nodes.
+
+        Raises:
+            PlacementPassed: another one was decided.
+            OutcomeUnknown: too few voters answer. If one of them has accepted it, it may be decided
+                when they are back.
+        """
+        if self._view.placement is not now:
+            raise PlacementPassed(f"epoch {wanted.epoch} is decided already")
+        try:
+            decided = await self._decided(now, wanted)
+        except DynamoError as error:
+            raise OutcomeUnknown(f"{error}; the change may still take effect") from error
+        log.info("a placement was decided", extra={"epoch": decided.epoch})
+        await self._publisher.publish(decided.to_fact(), peers_max=FACTS_MAX)
+        if decided.to_fact() != wanted.to_fact():
+            raise PlacementPassed("another change was decided at the same time")
+
+    async def _decided(self, now: Placement, wanted: Placement) -> Placement:
+        view, value = self._view, encode_fact(wanted.to_fact())
+        outbid: Ballot | None = None
+        for _ in range(TRIES):
+            number, me = self._voter.promises.next_ballot(view.me, outbid)
+            ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
+            proposal = Proposal(wanted.epoch, ballot, value, now.voters, view.removed_members())
+            await self._ask_all(now, proposal)
+            if proposal.request.value is not None:
+                await self._ask_all(now, proposal)
+            if proposal.decided is not None:
+                return decode_placement(decode_fact(proposal.decided))
+            outbid = proposal.outbid
+            await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
+            if view.placement.epoch == wanted.epoch:
+                return view.placement
+            if outbid is None:
+                break
+        raise OutcomeUnknown(
+            f"a change needs the votes of {len(now.voters) // 2 + 1} of {len(now.voters)} members,"
+            f" got {proposal.votes}"
+        )
+
+    async def _ask_all(self, now: Placement, proposal: Proposal) -> None:
+        """One phase: vote here, then ask the others until they decide or all have answered."""
+        request, me = proposal.request, self._view.me
+        own = self._voter.vote(request)
+        await committed(self._voter.store)
+        awaited, ended = set(now.voters), asyncio.Event()
+
+        def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
+            awaited.discard(node)
+            if isinstance(reply, VoteGiven) and node in now.voters:
+                remembers = now.remembers_votes(node, reply.voter)
+                proposal.take(node, request, _vote_in(reply), remembers=remembers)
+            if not awaited or proposal.request != request or proposal.decided or proposal.outbid:
+                ended.set()
+
+        on_reply(me, VoteGiven(self._voter.id, *own.promised, *own.accepted, own.value))
+        message = AskVote(now.epoch, *request.ballot, request.value or b"")
+        for node in sorted(awaited):
+            self._send(node, message, VOTE_S_MAX, on_reply)
+        await ended.wait()
+
+
+def _vote_in(reply: VoteGiven) -> Vote:
+    return Vote(
+        Ballot(reply.promised_number, NodeId(reply.promised_by)),
+        Ballot(reply.accepted_number, NodeId(reply.accepted_by)),
+        reply.placement,
+    )

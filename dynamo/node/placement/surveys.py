@@ -1,0 +1,54 @@
+"""Asks all nodes how far they are. Progress is asked for, not gossiped, so it makes no news."""
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.survey import Progress, Survey, decode_progress, encode_progress
+from dynamo.errors import CodecError, DynamoError
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.rpc.messages import ProgressMade, ReadProgress, Reply, Request
+
+log = logging.getLogger(__name__)
+
+ANSWER_S_MAX: Final = 2.0
+
+
+class Surveys(Part):
+    """Asks others for their progress, and tells them this node's."""
+
+    def __init__(self, view: ClusterView, send: Send, own: Callable[[], Progress]) -> None:
+        self._view = view
+        self._send = send
+        self._own = own
+
+    def handlers(self) -> Handlers:
+        return {ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own())))}
+
+    async def take(self) -> Survey:
+        """The cluster now.
+
+        Raises:
+            NotReady: it has no placement yet.
+        """
+        told = await self.ask_all()
+        return Survey(self._view.placement, told, self._view.removed_members())
+
+    async def ask_all(self) -> dict[NodeId, Progress]:
+        """What the nodes tell that answer in time."""
+        told = {}
+        for node, reply in (await self.call_all(ReadProgress())).items():
+            try:
+                if isinstance(reply, ProgressMade) and not self._view.is_removed(node):
+                    told[node] = decode_progress(reply.progress)
+            except CodecError as error:
+                log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})
+        return told
+
+    async def call_all(self, request: Request) -> dict[NodeId, Reply | DynamoError]:
+        """The replies of all nodes that can be reached, this one included."""
+        requests = dict.fromkeys(sorted(self._view.reachable), request)
+        return await call_all(self._send, requests, ANSWER_S_MAX)

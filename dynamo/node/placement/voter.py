@@ -1,0 +1,133 @@
+"""This node's votes on placements (`core/moves/agreement.py`). They are on disk before they count.
+
+The disk has a random id, which the placement lists for each member. A node that lost its disk draws
+another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
+"""
+
+import contextlib
+import random
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.cluster.facts import decode_fact
+from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.agreement import (
+    Ballot,
+    Promises,
+    Vote,
+    VoteRequest,
+    decode_promises,
+    encode_promises,
+)
+from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages import AskVote, VoteGiven
+from dynamo.storage.engine import Engine, OnCommit, Put, Table
+
+_KEY: Final = b"votes"
+"""In `META`: the id, the `born_ms` of the cluster in which the promises were made, and these."""
+
+_ID_BYTES: Final = 8
+_HEAD_BYTES: Final = _ID_BYTES + 8
+
+
+class Voter(Part):
+    """Votes on placements.
+
+    Attributes:
+        id: identifies this node's disk; b"" until it is stored there.
+        promises: the newest ones, on disk or on their way there.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        engine: Engine,
+        rng: random.Random,
+        *,
+        disk_was_lost: Callable[[], None],
+    ) -> None:
+        """Load the votes of earlier starts. Damaged ones count as lost with the disk.
+
+        `disk_was_lost` is called with each placement that lists another id for this node.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        self._view = view
+        self._engine = engine
+        self._disk_was_lost = disk_was_lost
+        record = engine.get(Table.META, _KEY) or b""
+        try:
+            self.id, self.promises = record[:_ID_BYTES], decode_promises(record[_HEAD_BYTES:])
+        except CodecError:
+            self.id, self.promises = b"", Promises()
+        self._born_ms = int.from_bytes(record[_ID_BYTES:_HEAD_BYTES], "big")
+        self._drawn = self.id or rng.randbytes(_ID_BYTES)
+        view.on_placement.append(self._check_seat)
+
+    def handlers(self) -> Handlers:
+        return {AskVote: self._on_ask}
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether a next placement was accepted here."""
+        return bool(self.promises.value) and self.promises.epoch == self._view.ring.epoch + 1
+
+    def store_id(self) -> None:
+        """Begin to store the id, unless it is on disk. The next call makes up for a failure."""
+        if not self.id:
+            with contextlib.suppress(Overloaded, StorageError):
+                self.store(lambda _error: None)
+
+    def _check_seat(self) -> None:
+        placement, me = self._view.placement, self._view.me
+        if me in placement.members and not placement.remembers_votes(me, self._drawn):
+            self._disk_was_lost()
+
+    def _on_ask(self, request: AskVote, asked: Asked) -> None:
+        ballot = Ballot(request.number, NodeId(request.by))
+        vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
+        given = VoteGiven(self._drawn, *vote.promised, *vote.accepted, vote.value)
+        self.store(lambda error: asked.respond(given if error is None else to_failed(error)))
+
+    def vote(self, request: VoteRequest) -> Vote:
+        """Vote. The vote counts after `store`.
+
+        Raises:
+            PlacementPassed: the request is not about the next placement of this cluster.
+            CodecError: its ballot or its placement is not valid.
+        """
+        now = self._view.placement
+        if request.epoch != now.epoch + 1:
+            raise PlacementPassed(f"no vote on epoch {request.epoch} in epoch {now.epoch}")
+        if request.value is not None:
+            proposed = decode_placement(decode_fact(request.value))
+            next_one = request.epoch, now.born_ms, len(now.replicas)
+            if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
+                raise CodecError(f"what was proposed does not follow epoch {now.epoch}")
+        if self._born_ms != now.born_ms:
+            self._born_ms, self.promises = now.born_ms, Promises()
+        try:
+            self.promises, vote = self.promises.vote(request)
+        except ValueError as error:
+            raise CodecError(str(error)) from error
+        return vote
+
+    def store(self, on_commit: OnCommit) -> None:
+        """Store the newest promises, which include all that were made before.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+
+        def ended(error: StorageError | None) -> None:
+            if error is None:
+                self.id = self._drawn
+            on_commit(error)
+
+        record = self._drawn + self._born_ms.to_bytes(8, "big") + encode_promises(self.promises)
+        self._engine.commit([Put(Table.META, _KEY, record)], ended)
