@@ -12,7 +12,7 @@ from typing import Final
 
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded
-from dynamo.http.epoch_header import EPOCH, epoch_line
+from dynamo.http.epoch_header import epoch_line, known_epoch
 from dynamo.http.failures import WRITING, failed, reply_to
 from dynamo.http.flow.admission import BEAT_S, Admission
 from dynamo.http.flow.compression import Compressor
@@ -20,7 +20,7 @@ from dynamo.http.flow.large_answers import LARGE_BYTES, LargeAnswers
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.render import http_date
 from dynamo.http.reply import Reply, Stream, text
-from dynamo.http.request import Request
+from dynamo.http.request import Headers, Request
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.router import Router
 from dynamo.http.routes import DATA_PATHS
@@ -148,7 +148,7 @@ class Dispatcher:
                     return await self._large_answer(request, reply, size)
                 del reply  # an answer that waits for memory must not take any
                 return await self._large_answer_later(request, size)
-            if takes_gzip(request.headers.get("Accept-Encoding")):
+            if request.derived[_takes_gzip]:
                 reply = await self._compressor.compressed(reply)
             return reply, None
         finally:
@@ -159,7 +159,7 @@ class Dispatcher:
     ) -> tuple[Reply | Stream, OnSent | None]:
         """Compress an answer for which `size` bytes are reserved, and release what that saves."""
         try:
-            if takes_gzip(request.headers.get("Accept-Encoding")):
+            if request.derived[_takes_gzip]:
                 reply = await self._compressor.compressed(reply)
         except BaseException:
             self.large_answers.release(size)
@@ -203,19 +203,15 @@ class Dispatcher:
             self._failures += 1
         return reply
 
-    def common_lines(self, request: Request) -> str:
-        """The header lines that any answer to this request has."""
-        known = request.headers.get(EPOCH)
-        if known is None:
-            return self.date_lines()
-        return self.date_lines() + epoch_line(known, self._node.ring.epoch, request.raw_path)
-
-    def date_lines(self) -> str:
-        """The header lines `Date` and `Server`, which all answers of one second share."""
+    def common_lines(self, request: Request | None) -> str:
+        """The header lines that any answer to this request has; None for one that was not read."""
         now_s = self._node.wall_ms() // 1000
         if now_s != self._date_s:
             self._date_s = now_s
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
+        known = None if request is None else request.derived[known_epoch]
+        if request is not None and known is not None and known < (epoch := self._node.ring.epoch):
+            return self._date_lines + epoch_line(epoch, request.raw_path)
         return self._date_lines
 
     # -- admission -------------------------------------------------------------------------------
@@ -247,3 +243,7 @@ class Dispatcher:
         else:
             reason = f"requests would wait longer than {self._node.config.queue_s_max:g} s here\n"
         return failed(method, text(503, reason), None)
+
+
+def _takes_gzip(headers: Headers) -> bool:
+    return takes_gzip(headers.get("Accept-Encoding"))

@@ -42,6 +42,11 @@ def form_for(
     return choose(headers.get("Accept"), offers)
 
 
+def accepts_anything(headers: Headers) -> bool:
+    """Whether the client accepts every media type and charset."""
+    return "Accept-Charset" not in headers and form_for(headers, (ANYTHING,)) is not None
+
+
 def choose(accept: str | None, offers: tuple[str, ...]) -> str | None:
     """The offer that `accept` prefers; None if it admits none.
 

@@ -6,7 +6,8 @@ Error texts are Riak's to the letter where Riak has one, because clients match o
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import NamedTuple
+
+import msgspec
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
@@ -39,7 +40,7 @@ _CACHED_CHARS_MAX = 128  # longer queries are not cached
 # -- parameters ----------------------------------------------------------------------------------
 
 
-class Parameters(NamedTuple):
+class Parameters(msgspec.Struct, frozen=True):
     """The query of a request for an object.
 
     Attributes:

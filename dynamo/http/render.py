@@ -17,6 +17,7 @@ DRAWN_BITS: Final = 161
 """Random bits in a drawn name; they fit into 27 digits of base 62."""
 
 _DRAWN_DIGITS: Final = 27
+_TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 _TAG_OF_DOT: Final = 0
 _TAG_OF_CONTEXT: Final = 1
 
@@ -35,8 +36,8 @@ def siblings_tag(context: bytes) -> str:
 
 
 def _tag(name: bytes, kind: int) -> str:
-    number: int = mmh3.hash64(name, kind, signed=False)[0]
-    return f"{number:016x}"
+    digest: bytes = mmh3.hash_bytes(name, kind)
+    return digest[7::-1].hex()  # the first 64 bits, which are stored with the lowest byte first
 
 
 def drawn(number: int) -> str:
@@ -55,15 +56,19 @@ def base62(number: int, digits: int) -> str:
 
 def http_date(at_ms: int) -> str:
     """A time as HTTP writes it, in whole seconds."""
-    return _http_date(at_ms // 1000)
+    at_s = at_ms // 1000
+    hour = _date_and_hour(at_s // 3600)
+    if hour is None:
+        return http_date(0)  # written by a clock beyond the year 9999
+    return f"{hour}{_TWO_DIGITS[at_s // 60 % 60]}:{_TWO_DIGITS[at_s % 60]} GMT"
 
 
-@lru_cache(maxsize=1024)
-def _http_date(at_s: int) -> str:
+@lru_cache(maxsize=8192)
+def _date_and_hour(hours: int) -> str | None:
     try:
-        return formatdate(at_s, usegmt=True)
+        return formatdate(hours * 3600, usegmt=True).removesuffix("00:00 GMT")
     except (ValueError, OverflowError, OSError):
-        return formatdate(0, usegmt=True)  # written by a clock beyond the year 9999
+        return None
 
 
 # -- paths and links -----------------------------------------------------------------------------

@@ -56,6 +56,11 @@ def page(status: int, head: str = "") -> Reply:
     return Reply(status, HTML + head, body.encode())
 
 
+async def at_once(reply: Reply) -> Reply:
+    """An answer that is known already, for a caller that awaits one."""
+    return reply
+
+
 def receipt_line(receipt: str) -> str:
     """The header line with an encoded receipt."""
     return f"X-Dynamo-Replicas: {receipt}\r\n"

@@ -1,9 +1,36 @@
 """A request as handlers see it."""
 
-from collections.abc import Mapping
-from typing import Protocol
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import msgspec
+
+T = TypeVar("T")
+
+Headers = Mapping[str, str]
+
+VARYING: Final = frozenset({b"content-length", b"x-riak-vclock"})
+"""The headers that differ from one request of a client to the next."""
+
+
+class Derived(dict[Callable[[Headers], object], object]):
+    """`derived[function]` is `function(headers)`, computed once for requests with equal headers.
+
+    The function must be pure. It does not see the `VARYING` headers.
+    """
+
+    __slots__ = ("_headers",)
+
+    def __init__(self, headers: Headers) -> None:
+        self._headers = headers
+
+    def __missing__(self, function: Callable[[Headers], T]) -> T:
+        result = self[function] = function(self._headers)
+        return result
+
+    if TYPE_CHECKING:
+
+        def __getitem__(self, function: Callable[[Headers], T]) -> T: ...
 
 
 class Body(Protocol):
@@ -32,6 +59,7 @@ class Request(msgspec.Struct):
     Attributes:
         raw_path: with the query, not decoded.
         headers: names are compared without regard to case, and each name occurs once.
+        derived: what follows from the headers.
         content_length: None if it is not announced.
         keeps_alive: whether the client may send another request on the connection.
         is_http_1_0: or older; such a client knows no chunks.
@@ -40,7 +68,8 @@ class Request(msgspec.Struct):
 
     method: str
     raw_path: str
-    headers: Mapping[str, str]
+    headers: Headers
+    derived: Derived
     content: Body
     content_length: int | None = None
     keeps_alive: bool = True

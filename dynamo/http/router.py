@@ -1,6 +1,7 @@
 """Finds the handler for a request, by resource and method, and refuses what no handler may see."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from dynamo.core.figures import Figure
@@ -9,7 +10,7 @@ from dynamo.http.browser_guard import hosts_of, refusal
 from dynamo.http.description import Description
 from dynamo.http.failures import WRITING
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.reply import NO_PATH, NOT_IMPLEMENTED, Reply, Stream, page, text
+from dynamo.http.reply import NO_PATH, NOT_IMPLEMENTED, Reply, Stream, at_once, page, text
 from dynamo.http.request import Request
 from dynamo.http.resources.admin import Admin
 from dynamo.http.resources.bucket_types import BucketTypes
@@ -70,7 +71,7 @@ class Router:
             reading_bytes_max: size of all objects that are arriving, together.
         """
         self._node = node
-        self._hosts = hosts_of(node.config)
+        self._guard = partial(refusal, hosts=hosts_of(node.config))
         bodies = BodyReader(
             body_bytes_max=node.config.object_bytes_max, reading_bytes_max=reading_bytes_max
         )
@@ -126,7 +127,7 @@ class Router:
             Resource.ADMIN_BUCKET_TYPE_ACTIVATE: {"POST": types.activate},
         }
 
-    async def reply(self, request: Request) -> Reply | Stream:
+    def reply(self, request: Request) -> Awaitable[Reply | Stream]:
         """Answer a request, or say why there is no handler for it.
 
         Raises:
@@ -136,20 +137,20 @@ class Router:
         path, query = split_query(request.raw_path)
         route = resolve(path)
         if route is None:
-            return NO_PATH
+            return at_once(NO_PATH)
         resource, target = route
         handlers = self._handlers[resource]
         handler = handlers.get(request.method)
         if handler is None:
             if request.method not in _KNOWN_METHODS:
-                return NOT_IMPLEMENTED
-            return page(405, f"Allow: {', '.join(_advertised(resource, handlers))}\r\n")
-        refused = refusal(request.headers, self._hosts)
+                return at_once(NOT_IMPLEMENTED)
+            return at_once(page(405, f"Allow: {', '.join(_advertised(resource, handlers))}\r\n"))
+        refused = request.derived[self._guard]
         if refused is not None:
-            return text(403, f"{refused}\n")
+            return at_once(text(403, f"{refused}\n"))
         if not self._node.serving and resource not in _ALWAYS_THERE:
             raise NotReady("joining")
-        return await handler(request, target, query)
+        return handler(request, target, query)
 
 
 def _get(handler: Handler) -> dict[str, Handler]:

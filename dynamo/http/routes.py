@@ -10,8 +10,12 @@ slash within a name, and doubled or trailing slashes are ignored. Names are byte
 """
 
 import enum
-from typing import Final, NamedTuple
+from functools import lru_cache
+from typing import Final
 from urllib.parse import unquote_to_bytes
+
+import msgspec
+from msgspec.structs import replace
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 
@@ -20,8 +24,8 @@ DATA_PATHS: Final = ("/buckets", "/types", "/riak")
 `/metrics`, `/admin`): operators need them then, and they cost little."""
 
 
-class Resource(enum.Enum):
-    """What a path can name."""
+class Resource(enum.IntEnum):
+    """What a path can name. Unlike a plain enum, it is hashed without a call of Python code."""
 
     ROOT = enum.auto()
     PING = enum.auto()
@@ -54,7 +58,7 @@ class Resource(enum.Enum):
     ADMIN_BUCKET_TYPE_ACTIVATE = enum.auto()
 
 
-class Style(enum.Enum):
+class Style(enum.IntEnum):
     """The three styles of paths. Paths in an answer have the style of the request's path."""
 
     OLD = enum.auto()
@@ -62,7 +66,7 @@ class Style(enum.Enum):
     TYPES = enum.auto()
 
 
-class Target(NamedTuple):
+class Target(msgspec.Struct, frozen=True):
     """The names in a path; those that it lacks are empty."""
 
     style: Style = Style.BUCKETS
@@ -73,6 +77,7 @@ class Target(NamedTuple):
 
 Route = tuple[Resource, Target]
 
+_CACHED_CHARS_MAX: Final = 512
 _NO_TARGET = Target()
 _ONE_PART = {
     "ping": Resource.PING,
@@ -99,6 +104,8 @@ _ADMIN: dict[tuple[str, ...], Resource] = {
 
 def split_query(raw_path: str) -> tuple[str, str]:
     """The path and the query of a request, without a fragment."""
+    if "?" not in raw_path and "#" not in raw_path:
+        return raw_path, ""
     path, _, query = raw_path.partition("#")[0].partition("?")
     return path, query
 
@@ -109,6 +116,21 @@ def resolve(path: str) -> Route | None:
     Args:
         path: as it was sent, without the query.
     """
+    parent, _, last = path.rpartition("/")
+    if last and len(parent) <= _CACHED_CHARS_MAX and (route := _object_below(parent)):
+        resource, target = route
+        return resource, Target(target.style, target.bucket_type, target.bucket, decode(last))
+    return _resolve(path)
+
+
+@lru_cache(maxsize=1024)
+def _object_below(parent: str) -> Route | None:
+    """The route of any object below this path, so that a bucket's part is resolved only once."""
+    route = _resolve(f"{parent}/key")
+    return route if route and route[0] is Resource.OBJECT else None
+
+
+def _resolve(path: str) -> Route | None:
     if not path.startswith("/"):
         path = _without_authority(path)
     match [part for part in path.split("/") if part]:
@@ -153,11 +175,11 @@ def _typed(bucket_type: bytes, rest: list[str]) -> Route | None:
     target = Target(Style.TYPES, bucket_type)
     match rest:
         case ["buckets", bucket, "keys", key]:
-            return Resource.OBJECT, target._replace(bucket=decode(bucket), key=decode(key))
+            return Resource.OBJECT, replace(target, bucket=decode(bucket), key=decode(key))
         case ["buckets", bucket, "keys", key, "preflist"]:
-            return Resource.PREFLIST, target._replace(bucket=decode(bucket), key=decode(key))
+            return Resource.PREFLIST, replace(target, bucket=decode(bucket), key=decode(key))
         case ["buckets", bucket, kind]:
-            return _in_bucket(target._replace(bucket=decode(bucket)), kind)
+            return _in_bucket(replace(target, bucket=decode(bucket)), kind)
         case ["buckets"]:
             return Resource.BUCKETS, target
         case ["props"]:

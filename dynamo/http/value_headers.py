@@ -3,10 +3,11 @@
 Error texts are Riak's to the letter where Riak has one, because clients match on them.
 """
 
-import base64
 import re
+from binascii import a2b_base64
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+
+import msgspec
 
 from dynamo.core.codec import decode_context
 from dynamo.core.siblings import Context
@@ -46,7 +47,7 @@ def context_of(headers: Headers, name: str = VCLOCK) -> Context | None:
     if text is None:
         return None
     try:
-        return decode_context(base64.b64decode(text, validate=True))
+        return decode_context(a2b_base64(text, strict_mode=True))
     except (ValueError, CodecError) as error:
         raise BadRequest(f"{name} is not a context that was read here: {error}") from error
 
@@ -76,35 +77,34 @@ def value_bytes(value: Value) -> int:
     return len(value.body) + size + _ENTRY_BYTES * entries
 
 
-class Described(NamedTuple):
+class Described(msgspec.Struct, frozen=True):
     """What the headers of a write say about the value in its body."""
 
     content_type: str
     content_encoding: str
     meta: tuple[tuple[str, str], ...]
-    links: tuple[Link, ...]
+    link_line: str
     indexes: tuple[tuple[str, str], ...]
 
-    def value(self, body: bytes, modified_at_ms: int) -> Value:
-        """The value with this body."""
+    def value(self, body: bytes, links: tuple[Link, ...], modified_at_ms: int) -> Value:
+        """The value with this body, and the links that `links_of` found in `link_line`."""
         return Value(
             body=body,
             content_type=self.content_type,
             content_encoding=self.content_encoding,
             meta=self.meta,
-            links=self.links,
+            links=links,
             indexes=self.indexes,
             modified_at_ms=modified_at_ms,
         )
 
 
-def describe(headers: Headers, content_type: str, target: Target) -> Described:
+def describe(headers: Headers, content_type: str) -> Described:
     """Read what the headers of a write say about its value.
 
     Args:
         headers: of the request.
         content_type: the header of that name.
-        target: the names in the path.
 
     Raises:
         BadRequest: a header is not valid.
@@ -128,7 +128,7 @@ def describe(headers: Headers, content_type: str, target: Target) -> Described:
         _kept(content_type) if ";" in content_type else content_type,
         content_encoding,
         tuple(meta.items()),
-        links_of(links, target) if links else (),
+        ",".join(links),
         indexes_of(indexed) if indexed else (),
     )
 

@@ -14,6 +14,8 @@ from dataclasses import replace
 from random import Random
 from typing import Any, Final
 
+from msgspec import structs
+
 from dynamo.core import conflicts
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.facts import Fact, FactBook
@@ -309,7 +311,7 @@ def deletes_by_a_majority() -> Iterator[None]:
         def delete_quorums(
             properties: Properties, asked: RequestOptions = NO_OPTIONS
         ) -> tuple[ReadQuorum, WriteQuorum]:
-            majority = replace(asked, r="quorum", w="quorum", dw="quorum")
+            majority = structs.replace(asked, r="quorum", w="quorum", dw="quorum")
             return properties.read_quorum(majority), properties.write_quorum(majority)
 
         return delete_quorums

@@ -7,7 +7,9 @@ the layers that a bucket's properties come from.
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import cast
+from typing import TypeVar, cast
+
+import msgspec
 
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest
@@ -16,8 +18,7 @@ Count = int | str
 """A number of replicas, or one of `one`, `quorum`, `all`."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RequestOptions:
+class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True):
     """The options with which one request overrides its bucket's properties; None if not given.
 
     Attributes:
@@ -40,12 +41,16 @@ class RequestOptions:
 
 NO_OPTIONS = RequestOptions()
 
+_CACHED_MAX = 16  # quorums of reads for each bucket, and as many of writes
+
+_Quorum = TypeVar("_Quorum", ReadQuorum, WriteQuorum)
+
 
 @dataclass(frozen=True, kw_only=True)
 class Properties:
     """All properties of a bucket. The fields are those that the store uses.
 
-    Has no slots because it caches the quorums of requests without options.
+    Has no slots because it caches what follows from them.
 
     Attributes:
         rw: None if it was never set; `everything` then has the default.
@@ -106,7 +111,7 @@ class Properties:
         Raises:
             BadRequest: an option asks for more than N replicas.
         """
-        return self._default_read if asked is NO_OPTIONS else self._read(asked, self.r)
+        return self._reads.get(asked) or _cache(self._reads, asked, self._read(asked, self.r))
 
     def write_quorum(self, asked: RequestOptions = NO_OPTIONS) -> WriteQuorum:
         """The quorum of a write.
@@ -114,7 +119,7 @@ class Properties:
         Raises:
             BadRequest: an option asks for more than N replicas.
         """
-        return self._default_write if asked is NO_OPTIONS else self._write(asked, self.w)
+        return self._writes.get(asked) or _cache(self._writes, asked, self._write(asked, self.w))
 
     def delete_quorums(self, asked: RequestOptions = NO_OPTIONS) -> tuple[ReadQuorum, WriteQuorum]:
         """The quorums of a delete, for reading the state and for writing the tombstone.
@@ -131,12 +136,12 @@ class Properties:
         return self._read(asked, both), self._write(asked, both)
 
     @cached_property
-    def _default_read(self) -> ReadQuorum:
-        return self._read(NO_OPTIONS, self.r)
+    def _reads(self) -> dict[RequestOptions, ReadQuorum]:
+        return {}
 
     @cached_property
-    def _default_write(self) -> WriteQuorum:
-        return self._write(NO_OPTIONS, self.w)
+    def _writes(self) -> dict[RequestOptions, WriteQuorum]:
+        return {}
 
     def _n(self, asked: RequestOptions) -> int:
         return min(self.n_val, asked.n_val or self.n_val)
@@ -167,6 +172,13 @@ class Properties:
         )
         _check_against_n(n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms)
         return quorum
+
+
+def _cache(cache: dict[RequestOptions, _Quorum], asked: RequestOptions, quorum: _Quorum) -> _Quorum:
+    if len(cache) >= _CACHED_MAX:
+        cache.clear()
+    cache[asked] = quorum
+    return quorum
 
 
 def _first(asked: Count | None, otherwise: Count) -> Count:

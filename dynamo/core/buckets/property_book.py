@@ -100,14 +100,18 @@ class PropertyBook:
         self._changes: dict[Bucket, _Change] = {}
         self._types: dict[bytes, Properties] = {}
         self._waiting: dict[bytes, Properties] = {}
-        self._buckets: dict[Bucket, Properties] = {}
+        self._buckets: dict[tuple[bytes, bytes], Properties] = {}
         self.size_bytes = 0
         for bucket_type in self._settings:
             self._compute_type(bucket_type)
 
-    def of(self, bucket: Bucket) -> Properties | None:
-        """The properties of a bucket or type; None if the type does not exist or is inactive."""
-        return self._buckets.get(bucket) or self._types.get(bucket.bucket_type)
+    def of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
+        """The properties of a bucket or type; None if the type does not exist or is inactive.
+
+        Args:
+            bucket: a `Bucket`, or a plain pair of the same names, which is cheaper to make.
+        """
+        return self._buckets.get(bucket) or self._types.get(bucket[0])
 
     def known(self, bucket: Bucket) -> Properties | None:
         """Like `of`, but also for inactive types, which may be active on other nodes already."""

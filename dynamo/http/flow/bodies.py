@@ -25,6 +25,13 @@ class BodyReader:
         self._reading_bytes_max = reading_bytes_max
         self._reading_bytes = 0
 
+    def whole(self, request: Request) -> bytes | Reply | None:
+        """What `read` returns, if the whole body has arrived already; else None."""
+        if not request.content.is_eof():
+            return None
+        body = request.content.read_nowait()
+        return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
+
     async def read(self, request: Request, *, within_s: float = inf) -> bytes | Reply:
         """The whole body, or the answer to a body that is too large, too slow or broken off.
 
@@ -35,10 +42,8 @@ class BodyReader:
         Raises:
             Overloaded: the bodies that are arriving are too large together.
         """
-        content = request.content
-        if content.is_eof():
-            body = content.read_nowait()
-            return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
+        if (body := self.whole(request)) is not None:
+            return body
         announced = request.content_length
         if announced is not None and announced > self._body_bytes_max:
             return self._too_large(announced)

@@ -1,10 +1,11 @@
 """GET and HEAD of an object: its value, or all siblings in the form that the client accepts."""
 
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Key
 from dynamo.errors import BadRequest
 from dynamo.http.flow.large_reads import VALUE_BYTES, LargeReads
 from dynamo.http.negotiation import (
     NOT_MODIFIED,
+    accepts_anything,
     byte_range,
     charset_admitted,
     form_for,
@@ -26,7 +27,7 @@ from dynamo.http.reply import (
     by_stand_ins,
     unknown_type,
 )
-from dynamo.http.request import Request
+from dynamo.http.request import Headers, Request
 from dynamo.http.resources.object_view import (
     ObjectView,
     context_line,
@@ -53,7 +54,7 @@ class ObjectReads:
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
     ) -> Reply:
         """GET or HEAD of an object."""
-        properties = self._node.properties.of(Bucket(target.bucket_type, target.bucket))
+        properties = self._node.properties.of((target.bucket_type, target.bucket))
         if properties is None:
             return unknown_type(target.bucket_type)
         try:
@@ -86,22 +87,24 @@ class ObjectReads:
             chosen = [entry for entry in view.values if vtag(entry[0]) == wanted.vtag]
             if not chosen:
                 return NO_PATH
-            view = view._replace(values=chosen)
+            view = ObjectView(chosen, view.context, exists=not chosen[0][1].deleted)
         if len(view.values) > 1:
             return self._read_siblings(request, target, view)
         return self._read_one(request, target, view)
 
     def _read_one(self, request: Request, target: Target, view: ObjectView) -> Reply:
-        headers = request.headers
         value = view.values[0][1]
+        vary = "" if value.content_encoding else VARY
+        head = lone_lines(view, target) + vary
+        if request.derived[_takes_any_value]:
+            return Reply(200, head, value.body)
+        headers = request.headers
         form = form_for(headers, (value.content_type,), has_encoding=bool(value.content_encoding))
         charset = headers.get("Accept-Charset")
         if form is None or not charset_admitted(charset, value.content_type):
             return NOT_ACCEPTABLE
-        vary = "" if value.content_encoding else VARY
         if guards_read(headers) and (refusal := self._unmet_read(request, view, vary)):
             return refusal
-        head = lone_lines(view, target) + vary
         part = byte_range(headers.get("Range"), len(value.body))
         if part is None or "If-Range" in headers:
             return Reply(200, head, value.body)
@@ -128,6 +131,11 @@ class ObjectReads:
 
     def _drawn(self) -> str:
         return drawn(self._node.rng.getrandbits(DRAWN_BITS))
+
+
+def _takes_any_value(headers: Headers) -> bool:
+    """Whether a read is answered with the whole value, whatever that is."""
+    return accepts_anything(headers) and not guards_read(headers) and "Range" not in headers
 
 
 def _deleted(view: ObjectView) -> Reply:

@@ -1,7 +1,8 @@
 """An object as clients see it: its values, its ETag, and the context for the next write."""
 
-import base64
-from typing import NamedTuple
+from binascii import b2a_base64
+
+import msgspec
 
 from dynamo.core.codec import encode_context
 from dynamo.core.conflicts import visible_values
@@ -23,21 +24,18 @@ from dynamo.http.reply import PLAIN, VARY_SIBLINGS, Reply
 from dynamo.http.routes import Target
 
 
-class ObjectView(NamedTuple):
+class ObjectView(msgspec.Struct, frozen=True):
     """An object as clients see it.
 
     Attributes:
         values: with their dots, tombstones included.
         context: encoded. It covers all siblings, even if only one of them is shown.
+        exists: whether any of the values is no tombstone.
     """
 
     values: list[tuple[Dot, Value]]
     context: bytes
-
-    @property
-    def exists(self) -> bool:
-        """Whether there is a value that is no tombstone."""
-        return False in [value.deleted for _, value in self.values]
+    exists: bool
 
     @property
     def current(self) -> Current:
@@ -53,7 +51,11 @@ class ObjectView(NamedTuple):
 
 def view_of(state: Siblings, conflicts: Conflicts) -> ObjectView:
     """The object with this state, in a bucket that resolves conflicts in this way."""
-    return ObjectView(visible_values(state, conflicts), encode_context(state.context()))
+    values = visible_values(state, conflicts)
+    exists = False
+    for _, value in values:
+        exists = exists or not value.deleted
+    return ObjectView(values, encode_context(state.context()), exists)
 
 
 def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -> Reply:
@@ -78,7 +80,7 @@ def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -
 
 def context_line(view: ObjectView) -> str:
     """The header line with the context, which a client sends back with its next write."""
-    return f"X-Riak-Vclock: {base64.b64encode(view.context).decode()}\r\n"
+    return f"X-Riak-Vclock: {b2a_base64(view.context, newline=False).decode()}\r\n"
 
 
 def version_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:

@@ -2,8 +2,11 @@
 
 import asyncio
 
+import msgspec
+from msgspec.structs import replace
+
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.flow.bodies import BodyReader
@@ -26,15 +29,17 @@ from dynamo.http.reply import (
     text,
     unknown_type,
 )
-from dynamo.http.request import Request
+from dynamo.http.request import Headers, Request
 from dynamo.http.resources.object_view import ObjectView, lone_lines, siblings_reply, view_of
 from dynamo.http.routes import Target
 from dynamo.http.value_headers import (
     DESCRIBED_BYTES_MAX,
     IF_NOT_MODIFIED,
+    Described,
     context_of,
     describe,
     is_media_type,
+    links_of,
     value_bytes,
 )
 from dynamo.node.node import Node
@@ -42,6 +47,27 @@ from dynamo.node.requests.reads import ReadReport
 from dynamo.node.requests.tracing import Trace
 
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
+
+
+class _Storing(msgspec.Struct, frozen=True):
+    """What follows from the headers of a PUT or POST.
+
+    Attributes:
+        stored: the answer, unless the client asks for more.
+    """
+
+    described: Described
+    is_acceptable: bool
+    has_media_type: bool
+    stored: Reply
+
+
+def _storing(headers: Headers) -> _Storing:
+    content_type = headers["Content-Type"]
+    described = describe(headers, content_type)
+    form = form_for(headers, (content_type,), has_encoding=bool(described.content_encoding))
+    stored = Reply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
+    return _Storing(described, form is not None, is_media_type(content_type), stored)
 
 
 class ObjectWrites:
@@ -57,40 +83,42 @@ class ObjectWrites:
     ) -> Reply:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         headers = request.headers
-        content_type = headers["Content-Type"]
-        described = describe(headers, content_type, target)
+        storing = request.derived[_storing]
+        described = storing.described
+        links = links_of([described.link_line], target) if described.link_line else ()
         context = context_of(headers)
-        properties = self._node.properties.of(Bucket(target.bucket_type, target.bucket))
+        properties = self._node.properties.of((target.bucket_type, target.bucket))
         if properties is None:
             return unknown_type(target.bucket_type)
         try:
             quorum = properties.write_quorum(wanted.asked)
         except BadRequest as error:
             return beyond_n(error, PLAIN)
-        has_encoding = bool(described.content_encoding)
-        if form_for(headers, (content_type,), has_encoding=has_encoding) is None:
+        if not storing.is_acceptable:
             return NOT_ACCEPTABLE
         timeout_s = wanted.within_s(self._node.config.request_timeout_s)
-        if target.key and _is_conditional(request):
+        if target.key and request.method in request.derived[_conditional_methods]:
             refusal, timeout_s = await self._check_conditions(
                 request, target, wanted, properties, timeout_s, trace
             )
             if refusal is not None:
                 return refusal
-        if not is_media_type(content_type):
-            media_type = content_type.partition(";")[0]
+        if not storing.has_media_type:
+            media_type = headers["Content-Type"].partition(";")[0]
             return text(
                 415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
             )
-        body, timeout_s = await self._body(request, wanted, timeout_s)
+        body = self._bodies.whole(request)
+        if body is None:
+            body, timeout_s = await self._body(request, wanted, timeout_s)
         if isinstance(body, Reply):
             return body
-        value = described.value(body, self._node.wall_ms())
+        value = described.value(body, links, self._node.wall_ms())
         object_bytes_max = self._node.config.object_bytes_max
         may_be_too_large = described.indexes or len(body) > object_bytes_max - DESCRIBED_BYTES_MAX
         if may_be_too_large and (size := value_bytes(value)) > object_bytes_max:
             return text(413, f"an object has at most {object_bytes_max} bytes, got {size}\n")
-        stored_at = target if target.key else target._replace(key=self._drawn().encode())
+        stored_at = target if target.key else replace(target, key=self._drawn().encode())
         key = Key(stored_at.bucket_type, stored_at.bucket, stored_at.key)
         if len(body) > VALUE_BYTES:
             self._large.note(key)
@@ -105,14 +133,11 @@ class ObjectWrites:
             trace=trace,
         )
         if written.state is None:
-            head = f"Content-Type: {described.content_type}\r\n{VARY}"
-            if target.key:
-                return Reply(204, head)
-            reply = Reply(201, head)
+            reply = storing.stored
         else:
             reply = self._stored(request, stored_at, view_of(written.state, properties.conflicts))
-            if target.key:
-                return reply
+        if target.key:
+            return reply
         return reply._replace(status=201, head=f"Location: {location(stored_at)}\r\n{reply.head}")
 
     def _stored(self, request: Request, target: Target, view: ObjectView) -> Reply:
@@ -129,7 +154,7 @@ class ObjectWrites:
     ) -> Reply:
         """DELETE of an object."""
         context = context_of(request.headers)
-        properties = self._node.properties.of(Bucket(target.bucket_type, target.bucket))
+        properties = self._node.properties.of((target.bucket_type, target.bucket))
         if properties is None:
             return unknown_type(target.bucket_type)
         try:
@@ -137,7 +162,7 @@ class ObjectWrites:
         except BadRequest as error:
             return beyond_n(error, HTML)
         timeout_s = wanted.within_s(self._node.config.request_timeout_s)
-        if _is_conditional(request):
+        if request.method in request.derived[_conditional_methods]:
             refusal, timeout_s = await self._check_conditions(
                 request, target, wanted, properties, timeout_s, trace
             )
@@ -199,7 +224,7 @@ class ObjectWrites:
         self, request: Request, wanted: Parameters, timeout_s: float
     ) -> tuple[bytes | Reply, float]:
         """The body, and the time left; the client's own timeout runs while the body arrives."""
-        if wanted.timeout_ms is None or request.content.is_eof():
+        if wanted.timeout_ms is None:
             return await self._bodies.read(request), timeout_s
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
@@ -211,10 +236,11 @@ class ObjectWrites:
         return drawn(self._node.rng.getrandbits(DRAWN_BITS))
 
 
-def _is_conditional(request: Request) -> bool:
-    return guards_write(request.headers) or (
-        request.method == "PUT" and IF_NOT_MODIFIED in request.headers
-    )
+def _conditional_methods(headers: Headers) -> tuple[str, ...]:
+    """The methods for which these headers are conditions."""
+    if guards_write(headers):
+        return ("PUT", "POST", "DELETE")
+    return ("PUT",) if IF_NOT_MODIFIED in headers else ()
 
 
 def _is_modified(request: Request, view: ObjectView, state: Siblings) -> bool:

@@ -15,8 +15,8 @@ from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.flow.large_reads import LargeReads
-from dynamo.http.parameters import Parameters, parse_parameters
-from dynamo.http.reply import Reply, receipt_line, text
+from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
+from dynamo.http.reply import Reply, at_once, receipt_line, text
 from dynamo.http.request import Request
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
@@ -41,22 +41,23 @@ class Objects:
 
     def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """GET or HEAD of an object."""
-        return self._handled(self._reads.read, request, target, parse_parameters(query))
+        return self._handled(self._reads.read, request, target, query)
 
     def store(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         if not request.headers.get("Content-Type"):
-            return _at_once(_MISSING_CONTENT_TYPE)
-        return self._handled(self._writes.store, request, target, parse_parameters(query))
+            return at_once(_MISSING_CONTENT_TYPE)
+        return self._handled(self._writes.store, request, target, query)
 
     def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """DELETE of an object."""
-        return self._handled(self._writes.delete, request, target, parse_parameters(query))
+        return self._handled(self._writes.delete, request, target, query)
 
     def _handled(
-        self, handle: Handle, request: Request, target: Target, wanted: Parameters
+        self, handle: Handle, request: Request, target: Target, query: str
     ) -> Awaitable[Reply]:
         """Call `handle`. This is no coroutine, so that requests without a receipt cost no more."""
+        wanted = parse_parameters(query) if query else NO_PARAMETERS
         if wanted.trace:
             return self._traced(handle, request, target, wanted)
         return handle(request, target, wanted, None)
@@ -79,7 +80,3 @@ class Objects:
         if receipt.is_empty:
             return reply
         return reply._replace(head=reply.head + receipt_line(encode_receipt(receipt)))
-
-
-async def _at_once(reply: Reply) -> Reply:
-    return reply

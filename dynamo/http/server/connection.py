@@ -234,7 +234,7 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
     def _end_with(self, reply: Reply) -> None:
-        self._sender.send(_ANY_METHOD, reply, self._dispatcher.date_lines() + _CLOSE)
+        self._sender.send(_ANY_METHOD, reply, self._dispatcher.common_lines(None) + _CLOSE)
         self._end()
 
     def _end(self) -> None:

@@ -1,6 +1,6 @@
 """Heads of requests: what their header lines say, and the bounds on them. Pure."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 from urllib.parse import urlsplit
@@ -9,6 +9,7 @@ import msgspec
 from multidict import CIMultiDict
 
 from dynamo.errors import BadRequest, Overloaded
+from dynamo.http.request import VARYING, Derived
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
 """Riak accepts 8 KiB. Its clients put all links into one line, and 300 links take 15 KiB."""
@@ -48,20 +49,57 @@ class Unreadable(BadRequest):
 class Fields(msgspec.Struct, frozen=True):
     """What the header lines of a request say."""
 
-    headers: Mapping[str, str]
+    headers: CIMultiDict[str]
+    derived: Derived
     content_length: int | None
     has_body: bool
     has_host: bool
     expects_continue: bool
 
 
-def fields_of(lines: tuple[Line, ...]) -> Fields:
+def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     """Decode lines that the parser has accepted, and join those of the same name.
+
+    Short heads share the work on all lines but the `VARYING` ones.
 
     Raises:
         Unreadable: a header that may occur once occurs twice.
     """
-    headers: CIMultiDict[str] = CIMultiDict()
+    steady: list[Line] = []
+    varying: list[Line] = []
+    for line in lines:
+        (varying if line[0].lower() in VARYING else steady).append(line)
+    base = (_cached_steady_fields if is_short else _steady_fields)(tuple(steady))
+    headers = _with_lines(base.headers.copy(), varying)
+    announced = headers.get("Content-Length")
+    # The parser allows more leading zeros than `int` does.
+    length = None if announced is None else int(announced.lstrip("0") or 0)
+    has_body = base.has_body or bool(length)
+    return Fields(headers, base.derived, length, has_body, base.has_host, base.expects_continue)
+
+
+@lru_cache(maxsize=128)
+def cached_fields_of(lines: tuple[Line, ...]) -> Fields:
+    """`fields_of` for a short head. A client sends the same lines with most of its requests."""
+    return fields_of(lines, is_short=True)
+
+
+def _steady_fields(lines: tuple[Line, ...]) -> Fields:
+    headers = _with_lines(CIMultiDict(), lines)
+    return Fields(
+        headers,
+        Derived(headers),
+        content_length=None,
+        has_body="Transfer-Encoding" in headers,
+        has_host="Host" in headers,
+        expects_continue=headers.get("Expect", "").lower() == "100-continue",
+    )
+
+
+_cached_steady_fields = lru_cache(maxsize=128)(_steady_fields)
+
+
+def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict[str]:
     for raw_name, raw_value in lines:
         name = raw_name.decode()
         value = raw_value.rstrip(b" \t").decode("utf-8", "surrogateescape")
@@ -71,20 +109,7 @@ def fields_of(lines: tuple[Line, ...]) -> Fields:
             raise Unreadable(f"not a request: it has {name} twice")
         else:
             headers[name] += f", {value}"
-    announced = headers.get("Content-Length")
-    # The parser allows more leading zeros than `int` does.
-    length = None if announced is None else int(announced.lstrip("0") or 0)
-    return Fields(
-        headers,
-        length,
-        bool(length) or "Transfer-Encoding" in headers,
-        "Host" in headers,
-        headers.get("Expect", "").lower() == "100-continue",
-    )
-
-
-cached_fields_of = lru_cache(maxsize=128)(fields_of)
-"""For short heads. A client sends the same lines with most of its requests."""
+    return headers
 
 
 def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:

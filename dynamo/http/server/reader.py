@@ -185,6 +185,7 @@ class RequestReader:
                 parser.get_method().decode(),
                 target,
                 fields.headers,
+                fields.derived,
                 body,
                 fields.content_length,
                 parser.should_keep_alive(),

@@ -1,8 +1,10 @@
 import re
+from email.utils import formatdate
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
@@ -62,9 +64,9 @@ def test_links_are_one_line_in_the_style_of_the_path():
         'Link: </buckets/b>; rel="up", </buckets/b/keys/k+1>; riaktag="t",'
         ' </buckets/x%2Cy/keys/%FF>; riaktag="u%2Fv"'
     )
-    old = link_line(HERE._replace(style=Style.OLD), links[:1])
+    old = link_line(replace(HERE, style=Style.OLD), links[:1])
     assert old == 'Link: </riak/b>; rel="up", </riak/b/k+1>; riaktag="t"'
-    typed = HERE._replace(style=Style.TYPES, bucket_type=b"t")
+    typed = replace(HERE, style=Style.TYPES, bucket_type=b"t")
     assert link_line(typed, links) == link_line(HERE, links)
 
 
@@ -125,3 +127,8 @@ def test_parts_are_taken_apart_to_what_they_were(values):
     parts = split_parts(body, "boundary0boundary")
     assert [read_value(headers, part) for headers, part in parts] == values
     assert write_headers(values[0], None)
+
+
+@given(st.integers(0, 253_402_300_799_999))
+def test_dates_are_those_of_the_standard_library(at_ms):
+    assert http_date(at_ms) == formatdate(at_ms // 1000, usegmt=True)

@@ -4,6 +4,7 @@ import contextlib
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from multidict import CIMultiDict
 
 from dynamo.core.codec import encode_context
@@ -55,7 +56,8 @@ def test_headers_describe_a_value():
             ("link", '</riak/b/c>;riaktag="!@#%^&*)"'),
         ]
     )
-    value = describe(headers, "text/plain;charset=x", HERE).value(b"body", 7)
+    described = describe(headers, "text/plain;charset=x")
+    value = described.value(b"body", links_of([described.link_line], HERE), 7)
     assert value.body == b"body"
     assert value.content_type == "text/plain; charset=x"
     assert value.content_encoding == "gzip"
@@ -116,7 +118,7 @@ def test_other_links_are_refused_in_the_style_of_the_path(line):
         'Invalid Link header. Links must be of the form\n</buckets/BUCKET/keys/KEY>; riaktag="TAG"'
     )
     with pytest.raises(BadRequest, match="\n</riak/BUCKET/KEY>; riaktag="):
-        links_of([line], HERE._replace(style=Style.OLD))
+        links_of([line], replace(HERE, style=Style.OLD))
 
 
 def test_no_links_are_links_too():

@@ -67,3 +67,14 @@ async def test_metadata_and_links_in_several_lines_come_back_in_one(talk):
     assert told.headers["link"].endswith(
         '</buckets/b/keys/x>; riaktag="t", </buckets/b/keys/y>; riaktag="u"'
     )
+
+
+async def test_equal_headers_are_judged_anew_for_another_bucket(talk):
+    up = '</buckets/b>; rel="up"'
+    assert (await talk.put(K, Link=up)).status == 204
+    assert (await talk.put("/buckets/other/keys/k", Link=up)).status == 400
+
+
+async def test_a_context_is_not_kept_for_a_request_with_the_same_other_headers(talk):
+    assert (await talk.put(K, X_Riak_Vclock="none")).status == 400
+    assert (await talk.put(K)).status == 204
