@@ -179,6 +179,7 @@ async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterato
             why = "another process has it" if taken else error.strerror
             raise StartupError(f"cannot listen on {config.rpc_address} for peers: {why}") from error
         http = HttpServer(node, clients)
+        put_away.push_async_callback(node.drain)
         put_away.push_async_callback(http.stop)
         # Before the node has joined: clients then get an error that says so, not a closed port.
         await http.start()

@@ -88,6 +88,9 @@ CHECK_S = 0.5
 
 JOIN_RETRY_S = 0.1
 
+DRAIN_S_MAX = 2.0
+DRAIN_CHECK_S = 0.01
+
 _WRITES = frozenset(
     {ReplicaPut, ReplicaPutPart, ForwardPut, TombstoneCollect, ConfirmType, AskVote}
 )
@@ -165,6 +168,7 @@ class Node:
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
         self._serves = False
+        self.forwarded_at_work = 0
         self._tasks = Tasks(tasks_max=TASKS_MAX)
         self._lineages = lineage
         self._lineage = begin(lineage, rng.randbytes(START_BYTES))
@@ -487,6 +491,13 @@ class Node:
                 raise StartupError(f"{self.view.me} stops: {reason}")
             await asyncio.sleep(CHECK_S)
 
+    async def drain(self) -> None:
+        """Serve no more, and let forwarded writes end: `stop` would leave their outcome unknown."""
+        self._serves = False
+        until_s = self._loop.time() + DRAIN_S_MAX
+        while self.forwarded_at_work and self._loop.time() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(DRAIN_CHECK_S)
+
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""
         await self._tasks.close()
@@ -513,6 +524,7 @@ class Node:
             raise NotReady(f"{self.view.me} has not joined yet")
         write = self._forwarded(request, asked.deadline_s, asked.respond)
         self._tasks.spawn(write, f"write for {asked.node}")
+        self.forwarded_at_work += 1
 
     async def _forwarded(self, request: ForwardPut, deadline_s: float, respond: Respond) -> None:
         try:
@@ -522,6 +534,8 @@ class Node:
         except Exception:
             respond(to_failed(OutcomeUnknown(f"{self.view.me} failed to coordinate the write")))
             raise
+        finally:
+            self.forwarded_at_work -= 1
 
     def _send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
         """Send a request to a node. This node itself may answer reads before this returns."""
