@@ -78,13 +78,12 @@ class Delays(NamedTuple):
         )
 
     def reading(self, coordinator: str, primaries: Sequence[str], r: int) -> Reading:
-        """How a read through this node travels; it asks itself for the object, or the first."""
+        """How a read through this node travels."""
         return Reading(
             there_s=[self.came_s.get((coordinator, primary), NO_TIME) for primary in primaries],
             back_s=self._back(coordinator, primaries),
             r=r,
             asking_s=self.asking_s,
-            object_from=primaries.index(coordinator) if coordinator in primaries else 0,
         )
 
     def _back(self, coordinator: str, primaries: Sequence[str]) -> list[Seconds]:

@@ -16,7 +16,7 @@ from chaos.stage import Stage
 from chaos.waiting import until
 from chaos.workloads.registers import Registers
 
-STRICT: Final = Mode(r=3, w=2, sloppy=False)
+STRICT: Final = Mode(r=2, w=2, sloppy=False)
 KEYS: Final = 100
 
 MENDED_S_MAX: Final = 10.0
@@ -54,8 +54,9 @@ class ReadRepair(Experiment):
     name = "read-repair"
     title = "Reads mend what they find"
     hypothesis = (
-        "A read that asks all replicas sees who is behind, and sends the newest state there. Hot"
-        " keys are thus right again before hints or anti-entropy get to them."
+        "A read is answered by two replicas and compared with the third a moment later. Who is"
+        " behind gets the newest state, so hot keys are right again before hints or anti-entropy"
+        " get to them."
     )
     faults = (
         "A node is killed while clients write, and comes back. Hints and anti-entropy are switched"

@@ -11,12 +11,8 @@ A read t after the acknowledgement is consistent if one of those that answer it 
 write when the read came by. What this store does otherwise than the model:
 
 * A replica shows and acknowledges what is durable there: W includes the commit, A does not.
-* A read asks all replicas, one of them for the object and the others for its clock: the node itself
-  if it is one, else the first of the preference list. When R have answered and the object is not
-  there yet it waits for it, up to 20 ms, then fetches it from who answered first; and all that
-  answer meanwhile count as well. So more reads are consistent than the model says, unless there is
-  no object yet: of a key's first write, R answers of "nothing" are enough. `Reading.object_from`
-  tells of that; without, it is plain WARS.
+* A read asks the R replicas that have been quickest lately, where the model asks all and takes the
+  first R answers. These are the same replicas if links differ by more than they jitter.
 * Who coordinates a write acknowledges to its client, and who was asked may not be who coordinates.
   Their way adds to the time since the quorum was met: `Writing.answer_s`, `Reading.asking_s`.
 
@@ -29,7 +25,7 @@ less than what a message in a queue behind others waits.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from math import comb, sqrt
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -39,9 +35,6 @@ Seconds = NDArray[np.float64]
 
 NO_TIME: Final[Seconds] = np.zeros(1)
 """What takes place inside one node."""
-
-PATIENCE_S: Final = 0.02
-"""How long the store's read waits for the object when its quorum has answered."""
 
 
 # ---- closed forms
@@ -86,16 +79,12 @@ class Reading:
         back_s: S, of each replica.
         r: answers that are needed.
         asking_s: from when the client asks until the coordinator does.
-        object_from: number of the replica that is asked for the object; None: plain WARS.
-        patience_s: how long it is waited for.
     """
 
     there_s: Sequence[Seconds]
     back_s: Sequence[Seconds]
     r: int
     asking_s: Seconds = field(default_factory=lambda: NO_TIME)
-    object_from: int | None = None
-    patience_s: float = PATIENCE_S
 
 
 class Visibility:
@@ -160,17 +149,7 @@ def visibility(
     back_s = came_s + _drawn(reading.back_s, rng, trials)
     until_s = np.sort(back_s, axis=0)[reading.r - 1]
     visible_s = there_s - head_start_s  # on a replica, after the coordinator of the read has begun
-    if reading.object_from is None:
-        return Visibility(_earliest(visible_s - came_s, back_s <= until_s))
-    object_s = back_s[reading.object_from]
-    patient_s = until_s + reading.patience_s
-    fetch = _fetch(reading, back_s.argmin(axis=0), patient_s, rng)
-    # Where it is fetched, the object itself may come first all the same.
-    is_fetched = (object_s > patient_s) & (fetch.back_s <= object_s)
-    until_s = np.where(is_fetched, fetch.back_s, np.maximum(until_s, object_s))
-    needed_s = _earliest(visible_s - came_s, back_s <= until_s)
-    fetched_s = _earliest(visible_s - fetch.came_s, fetch.is_from & is_fetched)
-    return Visibility(np.minimum(needed_s, fetched_s))
+    return Visibility(_earliest(visible_s - came_s, back_s <= until_s))
 
 
 def pooled(parts: Sequence[Visibility]) -> Visibility:
@@ -187,30 +166,6 @@ def _earliest(needed_s: Seconds, answers: NDArray[np.bool_]) -> Seconds:
     """When the first replica that answers has the write."""
     earliest_s: Seconds = np.where(answers, needed_s, np.inf).min(axis=0)
     return earliest_s
-
-
-class _Fetch(NamedTuple):
-    """How the object is fetched when it did not come by itself, in each trial.
-
-    Attributes:
-        is_from: by replica, whether it is fetched there.
-        came_s: when the request comes there.
-        back_s: when the object is back.
-    """
-
-    is_from: NDArray[np.bool_]
-    came_s: Seconds
-    back_s: Seconds
-
-
-def _fetch(
-    reading: Reading, first: NDArray[np.intp], begun_s: Seconds, rng: np.random.Generator
-) -> _Fetch:
-    """From who answered first."""
-    came_s = begun_s + _drawn(reading.there_s, rng, len(first))
-    back_s = came_s + _drawn(reading.back_s, rng, len(first))
-    is_from = np.arange(len(reading.there_s))[:, np.newaxis] == first
-    return _Fetch(is_from, came_s, np.where(is_from, back_s, 0.0).sum(axis=0))
 
 
 # ---- from links to legs

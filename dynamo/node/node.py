@@ -51,6 +51,8 @@ from dynamo.node.operations import Operations
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.placement.epochs import Epochs
 from dynamo.node.repair.divergence import Divergence
+from dynamo.node.requests.batches.answers import BatchAnswers
+from dynamo.node.requests.batches.puts import PutBatches
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.replica import Replica
@@ -70,6 +72,7 @@ from dynamo.rpc.messages import (
     ForwardPut,
     ReplicaPut,
     ReplicaPutPart,
+    ReplicaPuts,
     Reply,
     Request,
     TombstoneCollect,
@@ -92,7 +95,7 @@ DRAIN_S_MAX = 2.0
 DRAIN_CHECK_S = 0.01
 
 _WRITES = frozenset(
-    {ReplicaPut, ReplicaPutPart, ForwardPut, TombstoneCollect, ConfirmType, AskVote}
+    {ReplicaPut, ReplicaPuts, ReplicaPutPart, ForwardPut, TombstoneCollect, ConfirmType, AskVote}
 )
 """The requests that are refused from and by removed nodes."""
 
@@ -202,6 +205,7 @@ class Node:
             self._own,
             self.stores,
             self.replica,
+            self._make_batch_answers(),
             self.links,
             self._epochs,
             *self.elasticity.parts,
@@ -233,6 +237,14 @@ class Node:
             partitions=self.cluster.partitions,
             refill=self.stores.refill,
             check_epoch=lambda request: self._epochs.check(request),
+        )
+
+    def _make_batch_answers(self) -> BatchAnswers:
+        return BatchAnswers(
+            self.replica,
+            self.stores.objects,
+            self.stats.counters,
+            state_bytes_max=self.config.siblings_bytes_max,
         )
 
     def _make_links(self, wire: Wire, frame_bytes_max: int) -> Links:
@@ -333,9 +345,12 @@ class Node:
         )
 
     def _make_coordinator(self) -> Coordinator:
+        batches = PutBatches(
+            self.view.me, self._send, state_bytes_max=self.config.siblings_bytes_max
+        )
         env = Environment(
             me=self.view.me,
-            send=self._send,
+            send=batches.send,
             counters=self.stats.counters,
             stopwatch_s=self.stopwatch_s,
             replica_timeout_s=self.config.replica_timeout_s,

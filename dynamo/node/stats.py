@@ -36,6 +36,7 @@ class Counters:
     coord_redirs: Annotated[int, "writes forwarded to a primary of their key"] = 0
     reads_unmet: Annotated[int, "reads that failed their quorum or their deadline"] = 0
     writes_unmet: Annotated[int, "writes that failed their quorum or their deadline"] = 0
+    reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0
     objects_fetched: Annotated[int, "whole objects fetched because versions differed"] = 0
     stand_ins_asked: Annotated[int, "writes sent to a stand-in because a replica failed"] = 0
 

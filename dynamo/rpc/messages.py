@@ -61,6 +61,22 @@ class ReplicaGet(NamedTuple):
     epoch: int = ANY_EPOCH
 
 
+class ReplicaPuts(NamedTuple):
+    """A `ReplicaPut` for each of several own copies. Answered by `Done`, or by `PutsFailed`."""
+
+    keys: list[bytes]
+    states: list[bytes]
+    epoch: int
+
+
+class ReplicaGets(NamedTuple):
+    """A `ReplicaGet` for each of several own copies. Answered by `CopiesHeld`."""
+
+    keys: list[bytes]
+    version_only: list[bool]
+    epoch: int
+
+
 class ReplicaPutPart(NamedTuple):
     """One part of a state that is too large for one message.
 
@@ -364,6 +380,28 @@ class Held(NamedTuple):
     may_lack: bool = False
 
 
+class CopiesHeld(NamedTuple):
+    """A node's copies of several keys.
+
+    Attributes:
+        data: for each key, as in `Held`.
+        skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
+            are large, unreadable, or may lack writes.
+    """
+
+    data: list[bytes]
+    skipped: list[int]
+
+
+class PutsFailed(NamedTuple):
+    """The writes at these positions failed, each as in `Failed`. The others are durable."""
+
+    positions: list[int]
+    codes: list[int]
+    texts: list[str]
+    definite: list[bool]
+
+
 class HeldLarge(NamedTuple):
     """The state is too large for one message: it must be read with `ReplicaGetPart`.
 
@@ -618,6 +656,8 @@ Request = (
     Heartbeat
     | ReplicaPut
     | ReplicaGet
+    | ReplicaPuts
+    | ReplicaGets
     | ReplicaPutPart
     | ReplicaGetPart
     | ForwardPut
@@ -643,6 +683,8 @@ Request = (
 Reply = (
     Done
     | Held
+    | CopiesHeld
+    | PutsFailed
     | HeldPart
     | HeldLarge
     | PutDone
@@ -672,6 +714,8 @@ _NUMBERS: dict[type[Message], int] = {
     Heartbeat: 1,
     ReplicaPut: 2,
     ReplicaGet: 3,
+    ReplicaPuts: 40,
+    ReplicaGets: 41,
     ForwardPut: 4,
     GossipOffer: 5,
     GossipExchange: 6,
@@ -695,6 +739,8 @@ _NUMBERS: dict[type[Message], int] = {
     ReadDigests: 27,
     Done: 64,
     Held: 65,
+    CopiesHeld: 100,
+    PutsFailed: 101,
     PutDone: 66,
     GossipDigest: 67,
     GossipFacts: 68,

@@ -30,6 +30,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair import comparison, handoff
 from dynamo.node.requests import read_repair, writes
 from dynamo.node.requests import version_generator as minting
+from dynamo.node.requests.batches.answers import BatchAnswers
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.version_generator import VersionGenerator
@@ -79,6 +80,7 @@ def acknowledges_before_commit() -> Iterator[None]:
 
     with (
         replaced(Replica, "put", wrong_put),
+        replaced(BatchAnswers, "put", wrong_put),
         replaced(ObjectStore, "write", wrong_write),
         replaced(LmdbEngine, "_transact", slow_disk),
     ):

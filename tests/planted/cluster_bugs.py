@@ -21,10 +21,11 @@ from dynamo.node.repair.comparison import TreeAnswers
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.forwarding import Written
+from dynamo.node.requests.hedging.latencies import Latencies
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.writer import Writer
 from dynamo.node.requests.writes import Write
-from dynamo.rpc.messages import MISSING, Done, Held
+from dynamo.rpc.messages import MISSING, Done
 from dynamo.storage import objects
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from tests.planted.replacing import Bug, Wrong, replaced
@@ -47,7 +48,10 @@ def answers_reads_from_one_replica() -> Iterator[None]:
 
         return property(verdict)
 
-    with replaced(ReadTally, "verdict", wrong):
+    def wrong_choice(right: Wrong) -> Wrong:
+        return lambda it, slots, needed: right(it, slots, needed) and right(it, slots, 1)
+
+    with replaced(ReadTally, "verdict", wrong), replaced(Latencies, "choose", wrong_choice):
         yield
 
 
@@ -73,14 +77,14 @@ def knows_nothing_after_a_restart() -> Iterator[None]:
     """A replica answers "I hold nothing" until its log is replayed (Riak: vnodes that start)."""
 
     def wrong(right: Wrong) -> Wrong:
-        def get(replica: Replica, request: object) -> Held:
+        def get(replica: Replica, key: bytes, hint_for: object) -> bytes:
             now_s = time.monotonic()
             since_s = replica.__dict__.setdefault("_first_asked_s", now_s)
-            return Held(MISSING) if now_s - since_s < FORGETFUL_S else right(replica, request)
+            return MISSING if now_s - since_s < FORGETFUL_S else right(replica, key, hint_for)
 
         return get
 
-    with replaced(Replica, "get", wrong):
+    with replaced(Replica, "_state", wrong):
         yield
 
 
@@ -249,12 +253,12 @@ def denies_one_key_in_20() -> Iterator[None]:
     """A filter says of some keys that they are not there (RocksDB, Cassandra: bloom filters)."""
 
     def wrong(right: Wrong) -> Wrong:
-        def get(replica: Replica, request: Any) -> Held:
-            return Held(MISSING) if crc32(request.key) % DENIED == 0 else right(replica, request)
+        def get(replica: Replica, key: bytes, hint_for: object) -> bytes:
+            return MISSING if crc32(key) % DENIED == 0 else right(replica, key, hint_for)
 
         return get
 
-    with replaced(Replica, "get", wrong):
+    with replaced(Replica, "_state", wrong):
         yield
 
 

@@ -45,8 +45,10 @@ from dynamo.rpc.messages import (
     ReadTrees,
     ReplicaGet,
     ReplicaGetPart,
+    ReplicaGets,
     ReplicaPut,
     ReplicaPutPart,
+    ReplicaPuts,
     Reply,
     Request,
 )
@@ -115,6 +117,8 @@ class Epochs(Part):
             raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
         if isinstance(request, _OF_KEY):
             has_changed = ring.changed(ring.partition_of(request.key)) > epoch
+        elif isinstance(request, ReplicaGets | ReplicaPuts):
+            has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in request.keys)
         elif isinstance(request, ListKeys):
             has_changed = ring.changed(request.partition % ring.partitions) > epoch
         else:

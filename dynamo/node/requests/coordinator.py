@@ -8,8 +8,6 @@ from collections.abc import Callable
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
-    clock_of,
-    encode_siblings,
     encode_value,
 )
 from dynamo.core.conflicts import is_live
@@ -28,6 +26,7 @@ from dynamo.node.placement.epochs import Epochs
 from dynamo.node.requests.client_write import ClientWrite
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.forwarding import Written
+from dynamo.node.requests.hedging.hedged_reads import HedgedRead, Hedging
 from dynamo.node.requests.notable import SLOW_S, Kind, Notable, notable, sample_gaps
 from dynamo.node.requests.reads import Read, ReadReport
 from dynamo.node.requests.replica import Replica
@@ -64,6 +63,7 @@ class Coordinator:
         self._env = env
         self._view = view
         self._epochs = epochs
+        self._hedging = Hedging(env, view, replica)
         self._stats = stats
         self._pacer = pacer
         self._clock_s = env.loop.time
@@ -111,11 +111,14 @@ class Coordinator:
         stats.counters.node_gets += 1
         stats.gets.add()
         stats.gets_at_work += 1
-        read = failure = None
+        read: Read | HedgedRead | None = None
+        failure = None
         try:
             while True:
                 route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
-                read = self._begin_read(encoded, route, quorum, trace)
+                read = self._hedging.begin(encoded, route, quorum) if trace is None else None
+                if read is None:
+                    read = self._read_all(encoded, route, quorum, trace)
                 deadlines.add(read, until_s)
                 try:
                     state = await read.done
@@ -137,14 +140,10 @@ class Coordinator:
                 self._report(notable(key, "get", took_s, failure, read.account if read else None))
         if report is not None:
             report.primaries = read.primaries()
-        if trace is not None:
-            trace.read_is_answered(clock_of(encode_siblings(state)), is_met=read.met)
         stats.answered(state)
         return state
 
-    def _begin_read(
-        self, key: bytes, route: Route, quorum: ReadQuorum, trace: Trace | None
-    ) -> Read:
+    def _read_all(self, key: bytes, route: Route, quorum: ReadQuorum, trace: Trace | None) -> Read:
         notes = None if trace is None else trace.begin_read(self._view.me)
         read = Read(self._env, key, route, quorum, notes)
         read.start()

@@ -1,4 +1,6 @@
-"""Coordinates one read: asks replicas, counts answers, fetches missing values, repairs primaries.
+"""A read that asks all replicas: counts answers, fetches missing values, repairs primaries.
+
+Most reads ask fewer, and come here only if something is unusual (`hedging/hedged_reads.py`).
 
 One replica is asked for the whole object, the others only for its clock. Nearly always all clocks
 are equal, and one object crosses the network. If they differ, the objects with unknown values are
@@ -13,9 +15,11 @@ difference to repair.
 
 import asyncio
 import logging
+from collections.abc import Mapping
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
+    clock_of,
     encode_siblings,
     only_tombstones,
 )
@@ -64,7 +68,6 @@ class Read:
     Attributes:
         done: gets the merged state of all nodes that answered, or the error. After
             `PlacementPassed` the read has to be made anew.
-        met: whether the quorum was met. A read may return "not found" without it.
     """
 
     def __init__(
@@ -108,7 +111,6 @@ class Read:
         self._object_timer: asyncio.TimerHandle | None = None
         self._repairs = env.read_repair
         self._repair_until_s = env.loop.time() + env.stragglers_s_max
-        self.met = False
         self.done: asyncio.Future[Siblings] = env.loop.create_future()
 
     def start(self) -> None:
@@ -124,6 +126,32 @@ class Read:
             if node != object_from:
                 self.ask(node)
         self.ask(object_from)
+
+    def take_over(
+        self,
+        done: asyncio.Future[Siblings],
+        began_s: float,
+        object_from: set[NodeId],
+        answers: Mapping[NodeId, tuple[bytes, float]],
+        unasked: list[NodeId],
+    ) -> None:
+        """Instead of `start`: continue a read that has asked some of the nodes.
+
+        Args:
+            done: its result.
+            began_s: its start, by the stopwatch.
+            object_from: the nodes that were or are to be asked for the object.
+            answers: the states and clocks that it has got, and when.
+            unasked: the peers to ask now.
+        """
+        self._asked_s = dict.fromkeys(unasked, self._began_s)
+        self._repair_until_s -= self._began_s - began_s
+        self.done, self._began_s, self._object_from = done, began_s, object_from
+        for node in unasked:
+            self.ask(node)
+        for node, (data, came_s) in answers.items():
+            self._count(node, Held(data), came_s)
+        self._advance()
 
     def ask(self, node: NodeId) -> None:
         """Send a node its request."""
@@ -189,7 +217,9 @@ class Read:
             if verdict is Verdict.MET:
                 known = self._merged()
                 if known is not None:
-                    self.met = True
+                    if self._notes is not None:
+                        self._notes.met()
+                        self._notes.of_version(clock_of(encode_siblings(known)))
                     self.done.set_result(known)
             elif verdict is Verdict.LOST:
                 self._give_up()

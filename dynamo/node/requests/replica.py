@@ -148,26 +148,34 @@ class Replica(Part):
             Corrupted: the record is damaged.
             StorageError: the disk cannot be read.
         """
+        key = request.key
+        state = self._state(key, _primary_of(request) if request.stands_in_for else None)
+        refill = None if request.stands_in_for else self._refill
+        may_lack = refill is not None and refill.may_lack(key)
+        return Held(clock_of(state) if request.version_only else state, may_lack)
+
+    def own_copy(self, key: bytes) -> bytes | None:
+        """The state of a key, or `MISSING`. None if it would not count for a read; see `get`."""
+        if self._refill is not None and self._refill.may_lack(key):
+            return None
+        try:
+            return self._state(key, None)
+        except StorageError:
+            return None
+
+    def _state(self, key: bytes, hint_for: NodeId | None) -> bytes:
         self._counters.vnode_gets += 1
         try:
-            if request.stands_in_for:
-                state = self._hints.get(_primary_of(request), request.key)
-            else:
-                state = self._objects.get(request.key)
+            state = self._objects.get(key) if hint_for is None else self._hints.get(hint_for, key)
         except StorageError as error:
             self._count_failed_read(error)
             raise
-        may_lack = not request.stands_in_for and self._may_lack(request.key)
         if state is not None:
-            data = bytes(clock_of(state)) if request.version_only else state
-            return Held(data, may_lack)
-        if not request.stands_in_for and self._objects.is_lost(request.key):
+            return state
+        if hint_for is None and self._objects.is_lost(key):
             # MISSING would count as an answer to a read, but this replica may have had a value.
             raise Corrupted("the record of the key is damaged")
-        return Held(MISSING, may_lack)
-
-    def _may_lack(self, key: bytes) -> bool:
-        return self._refill is not None and self._refill.may_lack(key)
+        return MISSING
 
     def list_keys(self, request: ListKeys) -> KeysPage:
         """A page of the live and the deleted keys of a bucket in one partition.

@@ -1,6 +1,6 @@
 """Records what happens to a request, for its receipt.
 
-Only requests that ask for a receipt are traced, and they are coordinated like all others. After the
+Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
 answer is known, `whole` waits for the remaining replicas, so that the receipt includes slow ones.
 Other requests keep only their replies, from which `untraced_account` tells less.
 """
@@ -49,13 +49,6 @@ class Trace:
         self._forwarded_write = None
         self._write = Notes(self, me, self._clock_s)
         return self._write
-
-    def read_is_answered(self, clock: bytes, *, is_met: bool) -> None:
-        """The read returns the state with this clock; "not found" needs no quorum."""
-        assert self._read is not None, "begin_read comes first"
-        self._read.of_version(clock)
-        if is_met:
-            self._read.met()
 
     def write_is_met(self) -> None:
         """The quorum of the write is met."""

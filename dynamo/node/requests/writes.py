@@ -141,9 +141,12 @@ class Write:
         self._state = state
         if self._notes is not None:
             self._note_start(self._notes)
+        env, request = self._env, ReplicaPut(self._key, state, "", self._epoch)
         for node, stands_in_for in self._waiting.items():
-            if node != stored_by:
+            if stands_in_for is not None:
                 self._ask(node, stands_in_for)
+            elif node != stored_by:
+                env.send(node, request, env.replica_timeout_s, self.on_reply)
         if len(self._waiting) < len(self._primaries):
             self._keep_hints_for_unplaced()
 
@@ -158,8 +161,8 @@ class Write:
             if primary not in placed:
                 self._keep_hint(primary)
 
-    def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> None:
-        request = ReplicaPut(self._key, self._state, stands_in_for or "", self._epoch)
+    def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
+        request = ReplicaPut(self._key, self._state, stands_in_for, self._epoch)
         self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:

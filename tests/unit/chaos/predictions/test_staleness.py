@@ -98,38 +98,6 @@ def test_the_way_of_answer_and_question_is_time_gained() -> None:
     assert curve.chance(7.1 * MS) == 1
 
 
-def test_a_read_that_waits_for_the_object_counts_who_answers_meanwhile() -> None:
-    delays = (np.full(1, 1 * MS), np.full(1, 5 * MS), np.full(1, 9 * MS))
-    writing = Writing(there_s=(np.full(1, 1.0), NO_TIME, np.full(1, 1.0)), back_s=delays, w=1)
-
-    def chance(object_from: int | None, patience_s: float = 0.02) -> float:
-        reading = Reading(
-            there_s=delays,
-            back_s=delays,
-            r=1,
-            object_from=object_from,
-            patience_s=patience_s,
-        )
-        return visibility(writing, reading, _rng(), trials=10).chance(0)
-
-    assert chance(None) == 0
-    assert chance(0) == 0
-    assert chance(1) == 1
-    assert chance(2) == 1
-    assert chance(2, patience_s=1 * MS) == 0
-    assert chance(2, patience_s=7 * MS) == 1, "it answered while the object was fetched elsewhere"
-
-
-def test_an_object_that_is_fetched_may_be_newer_than_the_clock_that_was_answered() -> None:
-    late, fast, slow = np.full(1, 0.5), np.full(1, 1 * MS), np.full(1, 1.0)
-    writing = Writing(there_s=(late, NO_TIME), back_s=(late, NO_TIME), w=1)
-    reading = Reading(there_s=(fast, slow), back_s=(fast, slow), r=1, object_from=1)
-    curve = visibility(writing, reading, _rng(), trials=10)
-    # The clock is asked for after 1 ms; the object after 2 + 20 + 1 ms.
-    assert curve.chance(0.476) == 0
-    assert curve.chance(0.478) == 1
-
-
 def test_curves_of_several_objects_are_pooled() -> None:
     early, late = Visibility(np.full(30, 0.0)), Visibility(np.full(10, 1.0))
     both = pooled((late, early))

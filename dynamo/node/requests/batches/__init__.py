@@ -1,0 +1,1 @@
+"""Requests to one replica that arise together travel as one message."""

@@ -1,0 +1,97 @@
+"""How quickly each peer has answered reads lately, and so which ones a read asks. Pure.
+
+Peers are ranked by the 95th percentile, which is also how long a read waits before it asks others.
+A peer that is quick on average but often stalls is therefore avoided.
+"""
+
+from bisect import bisect_left, insort
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dynamo.core.cluster.ring import Slot
+from dynamo.core.ids import NodeId
+
+SAMPLES = 64
+"""The window. Four slow answers change a peer's rank, and 61 quick ones restore it."""
+
+UNKNOWN_S = 0.001
+"""Assumed of a peer that has not answered yet: it is tried soon, and not waited for."""
+
+OTHER_ZONE_FACTOR = 2
+"""A peer in another zone must be so many times as quick to be preferred."""
+
+
+class Choice(NamedTuple):
+    """The primaries of a key, quickest first.
+
+    Attributes:
+        source: is asked for the object; this node if it is a primary.
+        witnesses: are asked for their clocks.
+        spares: are not needed for the quorum.
+    """
+
+    source: NodeId
+    witnesses: list[NodeId]
+    spares: list[NodeId]
+
+
+class _Peer:
+    def __init__(self) -> None:
+        self.recent_s: deque[float] = deque()
+        self.sorted_s: list[float] = []
+        self.p95_s = UNKNOWN_S
+        self.overdue = 0
+
+
+class Latencies:
+    """The latencies of all peers."""
+
+    def __init__(self, me: NodeId, zone_of: Callable[[NodeId], str]) -> None:
+        self._me = me
+        self._zone_of = zone_of
+        self._peers: defaultdict[NodeId, _Peer] = defaultdict(_Peer)
+        self._choices: dict[tuple[tuple[Slot, ...], int], Choice | None] = {}
+
+    def p95_s(self, node: NodeId) -> float:
+        """The time within which 95 % of the peer's recent answers came."""
+        return self._peers[node].p95_s
+
+    def overdue(self, node: NodeId) -> None:
+        """An answer is late. The peer comes last until it has `answered`."""
+        self._peers[node].overdue += 1
+        self._choices.clear()
+
+    def answered(self, node: NodeId, took_s: float, *, was_overdue: bool = False) -> None:
+        """Add a sample."""
+        peer = self._peers[node]
+        sorted_s = peer.sorted_s
+        if len(sorted_s) == SAMPLES:
+            del sorted_s[bisect_left(sorted_s, peer.recent_s.popleft())]
+        peer.recent_s.append(took_s)
+        insort(sorted_s, took_s)
+        p95_s = sorted_s[len(sorted_s) * 95 // 100]
+        if was_overdue or p95_s != peer.p95_s:
+            peer.p95_s = p95_s
+            peer.overdue -= was_overdue
+            self._choices.clear()
+
+    def choose(self, slots: tuple[Slot, ...], needed: int) -> Choice | None:
+        """Whom to ask for `needed` answers; None if there are stand-ins, or too few nodes."""
+        try:
+            return self._choices[slots, needed]
+        except KeyError:
+            nodes = [node for node, stands_in_for in slots if stands_in_for is None]
+        choice = None
+        if needed <= len(nodes) == len(slots):
+            nodes.sort(key=self._rank)
+            choice = Choice(nodes[0], nodes[1:needed], nodes[needed:])
+        self._choices[slots, needed] = choice
+        return choice
+
+    def _rank(self, node: NodeId) -> tuple[bool, float]:
+        if node == self._me:
+            return False, -1.0
+        peer = self._peers[node]
+        is_near = self._zone_of(node) == self._zone_of(self._me)
+        return peer.overdue > 0, peer.p95_s * (1 if is_near else OTHER_ZONE_FACTOR)

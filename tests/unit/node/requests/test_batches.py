@@ -1,0 +1,106 @@
+"""Reads and writes that share a message keep their own outcomes."""
+
+import asyncio
+import random
+
+import pytest
+
+from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import BadRequest, CodecError, PeerLost, PlacementPassed
+from dynamo.node.calls import is_passed
+from dynamo.node.requests.batches.answers import KEYS_MAX, BatchAnswers
+from dynamo.node.requests.batches.puts import PutBatches
+from dynamo.node.requests.replica import Replica
+from dynamo.node.stats import Counters
+from dynamo.rpc.failures import to_error
+from dynamo.rpc.messages import Done, PutsFailed, ReplicaGets, ReplicaPut, ReplicaPuts
+from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.objects import ObjectStore
+from tests.unit.node.asking import ask
+from tests.unit.node.replicas import N1, N2, Replicas
+
+A, B, C = (encode_key(Key(b"default", b"b", name)) for name in (b"a", b"b", b"c"))
+STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
+
+
+def answering(**options):
+    objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
+    replica = Replica(objects, None, Counters(), lambda: 0, partitions=1, **options)
+    return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
+
+
+async def stored(answers, request):
+    reply = asyncio.get_running_loop().create_future()
+    ask(answers, request, reply.set_result)
+    return await reply
+
+
+async def sent(*puts, timeout_s=60.0):
+    replicas, replies = Replicas(), []
+    batches = PutBatches(N1, replicas.send, state_bytes_max=300)
+    for key, state, epoch in puts:
+        batches.send(
+            N2, ReplicaPut(key, state, "", epoch), timeout_s, lambda _, r: replies.append(r)
+        )
+    await asyncio.sleep(0)
+    return replicas, replies
+
+
+async def test_a_write_that_fails_does_not_affect_the_others():
+    answers = answering()
+    replicas, replies = await sent((A, STATE, 1), (B, b"bad", 1), (C, STATE, 1))
+    replicas.answer(N2, await stored(answers, replicas.request_to(N2)))
+    assert replies[::2] == [Done(), Done()]
+    assert isinstance(to_error(replies[1]), CodecError)
+    held = answers.get(ReplicaGets([A, B, C], [True] * 3, 1))
+    assert held == ([clock_of(STATE), b"", clock_of(STATE)], [])
+
+
+async def test_a_batch_has_one_epoch_and_fits_into_a_message():
+    replicas, _ = await sent((A, STATE, 1), (A, STATE, 2), (B, STATE, 2), (C, STATE, 2))
+    assert [request for _, request, _ in replicas.asked] == [
+        ReplicaPut(A, STATE, "", 1),
+        ReplicaPuts([A, B], [STATE] * 2, 2),
+        ReplicaPut(C, STATE, "", 2),
+    ]
+
+
+async def test_writes_whose_time_is_up_are_not_sent():
+    replicas, replies = await sent((A, STATE, 1), timeout_s=0.0)
+    await asyncio.sleep(0)
+    assert (replicas.asked, replies[0].definite) == ([], True)
+
+
+async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
+    answers = answering()
+    await stored(answers, ReplicaPuts([A, B], [STATE] * 2, 1))
+    assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == ([STATE, b"", b""], [1])
+
+
+async def test_a_batch_is_refused_if_its_epoch_has_passed_when_it_is_on_disk():
+    def refuse(request):
+        raise PlacementPassed
+
+    assert is_passed(await stored(answering(check_epoch=refuse), ReplicaPuts([A], [STATE], 1)))
+
+
+@pytest.mark.parametrize("reply", [PutsFailed([2], [0], [""], [True]), PutsFailed([0], [], [], [])])
+async def test_an_answer_that_makes_no_sense_acknowledges_nothing(reply):
+    replicas, replies = await sent((A, STATE, 1), (B, STATE, 1))
+    replicas.answer(N2, reply)
+    assert [*map(type, replies)] == [PeerLost] * 2
+
+
+@pytest.mark.parametrize(
+    "batch",
+    [
+        ReplicaPuts([], [], 1),
+        ReplicaPuts([A], [], 1),
+        ReplicaGets([A] * 2 * KEYS_MAX, [True] * 2 * KEYS_MAX, 1),
+    ],
+)
+async def test_a_malformed_batch_is_refused(batch):
+    with pytest.raises(BadRequest):
+        ask(answering(), batch)

@@ -1,0 +1,105 @@
+"""A hedged read against a read of all primaries, and the choice of whom to ask."""
+
+import asyncio
+from itertools import product
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.core.cluster.ring import Ring, Slot
+from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.quorum import ReadQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import PeerLost
+from dynamo.node.requests.hedging.hedged_reads import Hedging
+from dynamo.node.requests.hedging.latencies import SAMPLES, Latencies
+from dynamo.node.requests.reads import Read
+from dynamo.rpc.messages import MISSING, CopiesHeld, Held, ReplicaGets
+from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
+
+ROUTE = route(())
+OLD = EMPTY.write(b"a" * 8, b"old", {}, 0)
+NEW = OLD.write(b"a" * 8, b"new", OLD.context(), 0)
+HELD = [
+    Held(MISSING),
+    Held(encode_siblings(OLD)),
+    Held(encode_siblings(NEW)),
+    Held(MISSING, may_lack=True),
+    PeerLost("gone"),
+]
+
+
+def hedging(replicas):
+    env = replicas.around(N5, read_repair=False, stopwatch_s=lambda: 0.0)
+    return Hedging(env, SimpleNamespace(ring=Ring(1)), None)
+
+
+async def outcome(replicas, read, held):
+    """The result if n1 always answers first, and n3 last."""
+    await asyncio.sleep(0)
+    while not read.done.done():
+        node = min(replicas.names())
+        request, reply = replicas.request_to(node), held[node]
+        if isinstance(reply, Held):
+            if request.version_only in (True, [True]):
+                reply = reply._replace(data=clock_of(reply.data))
+            if isinstance(request, ReplicaGets):
+                reply = CopiesHeld([reply.data], [0] * reply.may_lack)
+        replicas.answer(node, reply)
+    return repr(read.done.exception() or read.done.result())
+
+
+@pytest.mark.parametrize(("r", "pr"), [(1, 0), (2, 0), (3, 0), (1, 2)])
+@pytest.mark.parametrize(
+    "how", [{}, {"notfound_ok": False}, {"notfound_ok": False, "basic_quorum": True}]
+)
+async def test_a_hedged_read_ends_like_a_read_of_all(r, pr, how):
+    quorum = ReadQuorum(n=3, r=r, pr=pr, **how)
+    for copies in product(HELD, repeat=3):
+        held = dict(zip((N1, N2, N3), copies, strict=True))
+        few, every = Replicas(), Replicas()
+        hedged = hedging(few).begin(b"key", ROUTE, quorum)
+        of_all = Read(every.around(N5, read_repair=False), b"key", ROUTE, quorum)
+        of_all.start()
+        assert await outcome(few, hedged, held) == await outcome(every, of_all, held), held
+
+
+@pytest.mark.parametrize(
+    "way", [route((), new=(N1, N2, N4)), route((Slot(N1), Slot(N2), Slot(N4, N3)))]
+)
+async def test_moving_partitions_and_stand_ins_are_not_hedged(way):
+    assert hedging(Replicas()).begin(b"key", way, ReadQuorum(n=3, r=2)) is None
+
+
+@pytest.mark.parametrize(
+    "reply", [CopiesHeld([], []), CopiesHeld([b"nonsense"], []), Held(MISSING)]
+)
+async def test_an_answer_that_makes_no_sense_does_not_count(reply):
+    replicas = Replicas()
+    read = hedging(replicas).begin(b"key", ROUTE, ReadQuorum(n=3, r=1))
+    await replicas.until([N1])
+    replicas.answer(N1, reply)
+    assert not read.done.done()
+    assert replicas.names() == [N2, N3]
+
+
+def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue():
+    latencies = Latencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
+    latencies.answered(N1, 0.002)
+    latencies.answered(N2, 0.003)
+    assert latencies.choose(ROUTE.slots, 2) == (N3, [N2], [N1])
+    latencies.overdue(N2)
+    assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
+    latencies.answered(N2, 0.003, was_overdue=True)
+    assert latencies.choose(ROUTE.slots, 2).witnesses == [N2]
+    latencies.answered(N2, 0.005)
+    assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
+
+
+def test_the_p95_ignores_rare_and_old_delays():
+    latencies = Latencies(N1, lambda _: "")
+    for took_s in [9.0] * SAMPLES + [0.01] * (SAMPLES - 3) + [5.0] * 3:
+        latencies.answered(N2, took_s)
+    assert latencies.p95_s(N2) == 0.01
+    latencies.answered(N2, 5.0)
+    assert latencies.p95_s(N2) == 5.0
