@@ -25,7 +25,7 @@ from dynamo.rpc.connection import Connection, Connections
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity, Process, check_answer, hello
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages import Reply, Request
+from dynamo.rpc.messages import Closing, Reply, Request
 
 log = logging.getLogger(__name__)
 
@@ -112,6 +112,7 @@ class Caller(Connection):
         self._outbox_bytes = 0
         self._room_bytes = owner.limits.write_buffer_bytes_max
         self._hello_s = 0.0
+        self._peer_stops = False
         self._claim: Claim | None = None
 
     # -- handshake --
@@ -162,6 +163,7 @@ class Caller(Connection):
         """Call the peer. `on_reply` is always called once, after this method has returned."""
         if (
             self._ended
+            or self._peer_stops
             or timeout_s <= 0
             or len(self._calls) >= self._calls_max
             or (self._outbox_bytes >= self._room_bytes and self._is_full())
@@ -206,6 +208,8 @@ class Caller(Connection):
     def _obstacle(self, timeout_s: float) -> PeerError | RequestError:
         if self._ended:
             return PeerUnreachable(f"the connection to {self.node} has ended")
+        if self._peer_stops:
+            return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"no time was left to ask {self.node}")
         return Overloaded(
@@ -230,9 +234,19 @@ class Caller(Connection):
                 self._deliver(on_reply, reply if now_s < until_s else self._too_late())
             elif 0 < call_id <= self._written_id:
                 self._caller_owner.replies_late += 1
+            elif type(reply) is Closing:
+                self._give_up_after(reply.last_call_id)
             else:
                 raise ProtocolError(f"a reply to call {call_id}, which was never made")
         self._caller_owner.on_outcome(self.node, True)
+        if self._peer_stops and not self._calls:
+            self.abort()
+
+    def _give_up_after(self, last_id: int) -> None:
+        self._peer_stops = True
+        for call_id in [call_id for call_id in self._calls if call_id > last_id]:
+            on_reply, _ = self._calls.pop(call_id)
+            self._deliver(on_reply, PeerUnreachable(f"{self.node} is shutting down"))
 
     def _deliver(self, on_reply: OnReply, outcome: Reply | PeerError | RequestError) -> None:
         try:

@@ -82,13 +82,14 @@ class Connections:
         connections = list(self._open)
         for connection in connections:
             connection.close()
-        await _all_lost(connections)
+        await all_lost(connections)
         for connection in connections:
             connection.abort()
-        await _all_lost(connections)
+        await all_lost(connections)
 
 
-async def _all_lost(connections: Iterable["Connection"]) -> None:
+async def all_lost(connections: Iterable["Connection"]) -> None:
+    """Wait until the connections are gone, at most `CLOSE_GRACE_S`."""
     waiting = [connection.lost for connection in connections if not connection.lost.done()]
     if waiting:
         await asyncio.wait(waiting, timeout=CLOSE_GRACE_S)

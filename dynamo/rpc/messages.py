@@ -628,6 +628,16 @@ class TombstonesKept(NamedTuple):
     keys: list[bytes]
 
 
+class Closing(NamedTuple):
+    """The node stops. Answers no call, and has call id 0; like GOAWAY of HTTP/2.
+
+    Attributes:
+        last_call_id: calls up to this one are still answered. Later ones have no effect.
+    """
+
+    last_call_id: int
+
+
 class Failed(NamedTuple):
     """The request failed.
 
@@ -705,6 +715,7 @@ Reply = (
     | HeldPartitions
     | TombstoneStands
     | TombstonesKept
+    | Closing
     | Failed
 )
 Message = Request | Reply
@@ -761,6 +772,7 @@ _NUMBERS: dict[type[Message], int] = {
     TombstoneClock: 80,
     HeldPartitions: 81,
     TombstoneStands: 82,
+    Closing: 102,
     Failed: 127,
 }
 

@@ -14,12 +14,12 @@ from functools import partial
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, DynamoError, ProtocolError, RequestError
-from dynamo.rpc.connection import Connection, Connections
+from dynamo.rpc.connection import Connection, Connections, all_lost
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
 from dynamo.rpc.handshake import Identity, judge, refuse, welcome
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages import Reply, Request
+from dynamo.rpc.messages import Closing, Reply, Request
 from dynamo.rpc.transit import Transit
 from dynamo.rpc.wire import Listener, Wire
 
@@ -100,6 +100,18 @@ class Server(Connections):
         loop = asyncio.get_running_loop()
         self._listener = await self._wire.listen(address, lambda: _PeerConnection(loop, self))
 
+    async def drain(self) -> None:
+        """Tell all peers which of their calls will be answered, and wait until they hang up.
+
+        Otherwise a peer could not tell whether a call that was on its way had an effect. The peer
+        hangs up because closing a socket with unread bytes can discard what was written to it.
+        """
+        self.closed = True
+        connections = [one for one in self._open if isinstance(one, _PeerConnection)]
+        for connection in connections:
+            connection.say_closing()
+        await all_lost(connections)
+
     async def close(self) -> None:
         """Stop listening, end all connections and wait until they are gone."""
         self.closed = True
@@ -141,6 +153,7 @@ class _PeerConnection(Connection):
         # Requests that were read and not handled yet, with their times; at most those of one read.
         self._backlog: deque[tuple[float, Body]] = deque()
         self._in_flight: set[int] = set()
+        self._last_id = 0
         self._paused = False
         self._unread = False
         self._resuming = False
@@ -203,6 +216,8 @@ class _PeerConnection(Connection):
         now_s = self._loop.time()
         assert self._claim is not None, "the handshake is over"
         self._claim.heard_s = now_s
+        if self._server.closed:
+            return
         self._backlog.extend([(now_s, body) for body in bodies])
         self._handle_backlog()
         self._update_reading()
@@ -241,6 +256,7 @@ class _PeerConnection(Connection):
             self._has_sent_request = True
             self._server.first_request(node, self)
         self._in_flight.add(call_id)
+        self._last_id = call_id
         self._server.requests_in += 1
         try:
             self._server.handle(node, request, deadline_s, partial(self._respond, call_id))
@@ -333,6 +349,14 @@ class _PeerConnection(Connection):
             self._paused = False
             if not self._ended and self._transport is not None:
                 self._transport.resume_reading()
+
+    def say_closing(self) -> None:
+        """Tell the peer that no further request is handled."""
+        if self._claim is None:
+            self.abort()
+            return
+        self._backlog.clear()
+        self.write(self._server.encoder.reply(0, Closing(self._last_id)))
 
     def handle_end(self) -> None:
         if self._handshake_timer is not None:

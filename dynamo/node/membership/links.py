@@ -173,6 +173,7 @@ class Links(Part):
 
     async def close(self) -> None:
         """End all connections."""
+        await self.server.drain()
         await self.peers.close()
         await self.server.close()
 

@@ -1,0 +1,24 @@
+"""A server that stops leaves no caller in doubt."""
+
+import asyncio
+
+from dynamo.errors import PeerUnreachable
+from dynamo.rpc.messages import Done, Heartbeat
+from tests.unit.rpc.harness import N2, PATIENCE_S, Held, Outcomes, connect, peering, serving, until
+
+
+async def test_calls_at_work_are_answered_and_all_later_ones_fail_definitely():
+    held, outcomes = Held(), Outcomes()
+    async with serving(held) as (server, wire), peering({N2: wire.address}) as peers:
+        await connect(peers, N2)
+        peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)
+        await until(lambda: held.requests)
+        draining = asyncio.create_task(server.drain())
+        peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)  # crosses the news on the wire
+        await until(lambda: outcomes)
+        peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)
+        held.answer_all()
+        await draining
+        await until(lambda: not peers.connected)
+        assert outcomes.kinds == [PeerUnreachable, PeerUnreachable, Done]
+        assert len(held.requests) == 1
