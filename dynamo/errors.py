@@ -11,6 +11,7 @@
     |   `-- HandshakeRefused     one side refused the other (definite)
     |-- StorageError             the disk failed or refused
     |   |-- CommitFailed         a batch is not on disk
+    |   |   `-- NoRoom           it did not fit
     |   |-- HintsFull            no room for another hint (definite)
     |   `-- Corrupted            a record does not match its checksum
     `-- RequestError             a client's request was not done
@@ -110,6 +111,10 @@ class StorageError(DynamoError):
 
 class CommitFailed(StorageError):
     """A batch did not reach the disk. Nothing of it was acknowledged."""
+
+
+class NoRoom(CommitFailed):
+    """A batch did not fit the disk, a quota or the map. Later ones may."""
 
 
 class HintsFull(StorageError):

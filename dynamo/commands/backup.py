@@ -72,7 +72,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         if isinstance(error, OSError):
             raise StorageError(f"cannot copy {source} to {copy}: {error}") from error
         raise
-    size = sum(file.stat().st_size for file in copy.rglob(DATA_FILE))
+    size = sum(file.stat().st_size for file in copy.rglob(f"{ENGINE}/*"))
     console.print(f"copied {source} to {copy}, {decimal(size)}")
 
 
@@ -124,6 +124,8 @@ def _copy_nodes(
         for node, store in stores.items():
             (copy / node / ENGINE).mkdir(parents=True)
             _write(copy / node / ENGINE / DATA_FILE, _with_progress(store.chunks(), bar, task))
+            for name, content in store.log.items():
+                _write(copy / node / ENGINE / name, [content])
             lineage = detached(LineageFile(source / node).read(), os.urandom(ID_BYTES))
             _write(copy / node / LINEAGE_FILE, [encoded(lineage)])
             # The format file last: a node refuses a directory without it.

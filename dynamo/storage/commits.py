@@ -5,11 +5,13 @@ load one flush serves hundreds of writes, and without load a write waits for no 
 """
 
 import asyncio
+import sys
 from collections.abc import Sequence
-from typing import NamedTuple
+
+import msgspec
 
 from dynamo.errors import Overloaded, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, CommitCounts, OnCommit, Operation, Put
+from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Put
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
@@ -24,10 +26,10 @@ def has_room(queued_bytes: int, size: int, bytes_max: int) -> bool:
     return queued_bytes + size <= bytes_max or 2 * queued_bytes <= bytes_max
 
 
-class Commit(NamedTuple):
+class Commit(msgspec.Struct):
     """One call of `Engine.commit`."""
 
-    batch: Sequence[Operation]
+    batch: Batch
     on_commit: OnCommit
     size: int
 
@@ -56,18 +58,17 @@ class CommitQueue:
         """What became durable so far."""
         return CommitCounts(self._groups, self._batches, self._bytes_written)
 
-    def add(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
+    def add(self, batch: Batch, on_commit: OnCommit) -> None:
         """Gather a commit for the next group.
 
         Raises:
             Overloaded: there is no room for it.
         """
-        size = 0
+        size = _OPERATION_BYTES * len(batch)
         for operation in batch:
-            assert 0 < len(operation.key) <= KEY_BYTES_MAX, operation.key
-            size += _OPERATION_BYTES + len(operation.key)
-            if isinstance(operation, Put):
-                size += len(operation.value)
+            key_bytes = len(operation.key)
+            assert 0 < key_bytes <= KEY_BYTES_MAX, operation.key
+            size += key_bytes + len(operation.value) if type(operation) is Put else key_bytes
         if not has_room(self.queued_bytes, size, self._bytes_max):
             raise Overloaded(
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"
@@ -75,30 +76,28 @@ class CommitQueue:
         self.queued_bytes += size
         self._gathered.append(Commit(batch, on_commit, size))
 
-    def take(self) -> list[Commit]:
-        """The next group: all that has gathered."""
+    def take(self, bytes_max: int = sys.maxsize) -> list[Commit]:
+        """The next group: all that has gathered, up to the commit that exceeds `bytes_max`."""
         group, self._gathered = self._gathered, []
+        if self.queued_bytes > bytes_max:
+            for taken, commit in enumerate(group, 1):
+                bytes_max -= commit.size
+                if bytes_max < 0:
+                    self._gathered = group[taken:]
+                    return group[:taken]
         return group
 
     def end(self, group: Sequence[Commit], errors: Sequence[StorageError | None]) -> None:
         """Tell the outcome to each commit of a group, in order."""
-        self._count(group, errors)
+        self._groups += None in errors
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
+            if error is None:
+                self._batches += 1
+                self._bytes_written += commit.size - _OPERATION_BYTES * len(commit.batch)
             try:
                 commit.on_commit(error)
             except Exception as failure:  # the others must still be told
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "on_commit raised", "exception": failure}
                 )
-
-    def _count(self, group: Sequence[Commit], errors: Sequence[StorageError | None]) -> None:
-        written = [
-            size - _OPERATION_BYTES * len(batch)
-            for (batch, _, size), error in zip(group, errors, strict=True)
-            if error is None
-        ]
-        if written:
-            self._groups += 1
-            self._batches += len(written)
-            self._bytes_written += sum(written)

@@ -8,10 +8,12 @@ import enum
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+import msgspec
+
 from dynamo.errors import StorageError
 
 
-class Table(enum.Enum):
+class Table(enum.StrEnum):
     """The tables of a node. The value is the name on disk and never changes."""
 
     META = "meta"
@@ -22,7 +24,8 @@ class Table(enum.Enum):
     TOMBSTONES = "tombstones"
 
 
-class Put(NamedTuple):
+# The log stores operations as msgspec encodes them: tags and fields are part of the stored format.
+class Put(msgspec.Struct, tag="P", array_like=True, frozen=True, gc=False):
     """Set `key` to `value`."""
 
     table: Table
@@ -30,7 +33,7 @@ class Put(NamedTuple):
     value: bytes
 
 
-class Delete(NamedTuple):
+class Delete(msgspec.Struct, tag="D", array_like=True, frozen=True, gc=False):
     """Remove `key`, which may be absent."""
 
     table: Table
@@ -38,6 +41,9 @@ class Delete(NamedTuple):
 
 
 Operation = Put | Delete
+
+Batch = Sequence[Operation]
+"""Operations that are stored together, as a list or a tuple."""
 
 
 class CommitCounts(NamedTuple):
@@ -119,7 +125,7 @@ class Engine(Protocol):
         """
         ...
 
-    def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
+    def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         """Store `batch` atomically and durably, then call `on_commit`.
 
         Raises:
@@ -134,7 +140,7 @@ class Engine(Protocol):
 
     @property
     def size(self) -> Size:
-        """How much is stored."""
+        """How much is stored, all committed batches included. Reads no data."""
         ...
 
     @property

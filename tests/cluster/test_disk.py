@@ -11,10 +11,14 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.errors import DynamoError, StartupError
+from dynamo.errors import DynamoError, NoRoom, StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
+from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.log.logged_store import LogLimits
+from dynamo.storage.engine import Put, Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
+from tests.unit.storage.engines import committed
 
 pytestmark = pytest.mark.cluster
 
@@ -37,8 +41,10 @@ async def test_a_node_that_cannot_read_its_store_any_more_ends_and_says_which(
     async with cluster, Client(cluster.urls, timeout_s=5) as client:
         (node,) = cluster.nodes.values()
         await client.bucket("b").put("k", b"v" * 100_000, content_type="text/plain")
+        await node.stop()  # so that the value is in the file, and not in memory
         data = tmp_path / "n1" / "data" / "engine" / "data.mdb"
         whole = data.read_bytes()
+        await node.restart()
         with data.open("r+b") as file:
             file.truncate(2 * 4096)
         with pytest.raises(DynamoError):
@@ -78,8 +84,8 @@ class SmallDisk:
 
 
 @asynccontextmanager
-async def small_disk(place: Path) -> AsyncIterator[SmallDisk]:
-    mount = f"mount -t tmpfs -o size=8m none {place} && echo mounted && exec sleep 600"
+async def small_disk(place: Path, size: str = "8m") -> AsyncIterator[SmallDisk]:
+    mount = f"mount -t tmpfs -o size={size} none {place} && echo mounted && exec sleep 600"
     holder = await asyncio.create_subprocess_exec(
         *("unshare", "-m", "sh", "-c", mount), stdout=asyncio.subprocess.PIPE
     )
@@ -119,6 +125,19 @@ async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_room(tmp_path:
             disk.make_room()
             await bucket.put("e", value * 10, content_type="text/plain")
             assert await up.ends(signal.SIGTERM) == 0
+
+
+async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_path: Path) -> None:
+    async with small_disk(tmp_path, "32m") as disk:
+        engine = LmdbEngine(disk.path, log_limits=LogLimits(2**21, 1000, rest_s=3600))
+        assert await committed(engine, Put(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
+        assert list(disk.path.glob("log.*"))
+        disk.fill()
+        assert isinstance(await committed(engine, Put(Table.OBJECTS, b"k", bytes(2**24))), NoRoom)
+        assert not list(disk.path.glob("log.*"))
+        assert await committed(engine, Put(Table.OBJECTS, b"k", b"small")) is None
+        assert engine.count(Table.OBJECTS) == 2
+        await engine.close()
 
 
 async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_next(

@@ -72,17 +72,17 @@ def acknowledges_before_commit() -> Iterator[None]:
         return write
 
     def slow_disk(right: Wrong) -> Wrong:
-        def transact(engine: LmdbEngine, group: object) -> None:
+        def write(engine: LmdbEngine, group: object) -> object:
             time.sleep(COMMIT_S)
-            right(engine, group)
+            return right(engine, group)
 
-        return transact
+        return write
 
     with (
         replaced(Replica, "put", wrong_put),
         replaced(BatchAnswers, "put", wrong_put),
         replaced(ObjectStore, "write", wrong_write),
-        replaced(LmdbEngine, "_transact", slow_disk),
+        replaced(LmdbEngine, "_write", slow_disk),
     ):
         yield
 

@@ -1,7 +1,12 @@
 """Writes files so that they are whole after a power cut."""
 
+import errno
 import os
 from pathlib import Path
+from typing import Final
+
+NO_ROOM_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+"""The errors of a full disk, a quota, and a limit on the size of files."""
 
 
 def write_durably(path: Path, content: bytes) -> None:

@@ -33,7 +33,12 @@ from dynamo.storage.engine import Table
 log = logging.getLogger(__name__)
 
 DATA_FILE: Final = "data.mdb"
-"""All of a store; the lock file beside it is made anew."""
+"""All of a store but its log; the lock file beside it is made anew."""
+
+REMEDY: Final = (
+    "start the node with an empty data directory, which the other nodes fill,"
+    " or with a copy made by `dynamo backup`"
+)
 
 _IN_USE: Final = "in-use"
 _UNREADABLE: Final = b"unreadable\n"
@@ -87,10 +92,7 @@ def require_whole(store: Path) -> None:
     if damage is None and _is_short(store) and _is_cut_off(store):
         damage = "it ends within a value"
     if damage is not None:
-        raise StartupError(
-            f"{data} is damaged: {damage} ({doubt}); start the node with an empty data directory,"
-            " which the other nodes fill, or with a copy made by `dynamo backup`"
-        )
+        raise StartupError(f"{data} is damaged: {damage} ({doubt}); {REMEDY}")
     mark_unused(store)
 
 
@@ -120,7 +122,7 @@ def _is_short(store: Path) -> bool:
 
 
 def _opened(store: Path) -> lmdb.Environment:
-    tables_max = len(Table) + 1  # one more while `migration.py` moves hints
+    tables_max = len(Table) + 2  # the log's mark, and one more while `migration.py` moves hints
     return lmdb.open(
         str(store), map_size=0, max_dbs=tables_max, readonly=True, create=False, lock=False
     )

@@ -6,22 +6,31 @@ grows by what it writes meanwhile.
 
 The copy comes through a pipe. LMDB holds the writer's lock while it writes the first two pages, and
 a pipe takes them at once, however slow the disk is that the copy is written to.
+
+The log is read after that moment, so it has all that a checkpoint had written by then. It lacks
+nothing older either if the store's mark is the same before and after: no generation is overwritten
+until the mark has moved. Otherwise both are taken again.
 """
 
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
 import lmdb
 
-from dynamo.errors import StorageError
+from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_files import reserve_lock
+from dynamo.storage.disk.lmdb_store import read_mark
+from dynamo.storage.disk.log.frames import BLOCK_BYTES
+from dynamo.storage.disk.log.log_files import read_log
 
 _CHUNK_BYTES: Final = 2**18
+_ATTEMPTS_MAX: Final = 100
 
 
 class Snapshot:
@@ -29,6 +38,7 @@ class Snapshot:
 
     Attributes:
         bytes_max: the copy is not larger than this.
+        log: the content of the copy's log files, by name.
     """
 
     def __init__(self, store: Path, *, compact: bool) -> None:
@@ -43,18 +53,51 @@ class Snapshot:
         """
         self._store = store
         self._failure: lmdb.Error | None = None
+        self.log: dict[str, bytes] = {}
         try:
-            reserve_lock(store)
-            # Size 0: the map is as large as the writer's.
-            self._env = lmdb.open(str(store), map_size=0, readonly=True, create=False)
+            with ExitStack() as opened:
+                reserve_lock(store)
+                # Size 0: the map is as large as the writer's.
+                self._env = opened.enter_context(
+                    lmdb.open(str(store), map_size=0, max_dbs=1, readonly=True, create=False)
+                )
+                opened.enter_context(self._take(compact=compact))
+                self.bytes_max = (store / DATA_FILE).stat().st_size
+                self._opened = opened.pop_all()
         except (lmdb.Error, OSError) as error:
             raise StorageError(f"the store in {store} cannot be opened: {error}") from error
+        self.bytes_max += sum(map(len, self.log.values()))
+
+    def _take(self, *, compact: bool) -> ExitStack:
+        """Start the copier and read the log that goes with it; returns what stops the copier."""
+        damage = None
+        for _ in range(_ATTEMPTS_MAX):
+            mark = read_mark(self._env)
+            with ExitStack() as copying:
+                self._start_copier(copying, compact=compact)
+                try:
+                    files = read_log(self._store, mark) if mark.is_open else ()
+                except Corrupted as error:
+                    # A frame that was written while it was read looks damaged, but only once.
+                    if damage == (mark, str(error)):
+                        raise
+                    damage = (mark, str(error))
+                    continue
+                if read_mark(self._env) == mark:
+                    for path, content, frames in files:
+                        self.log[path.name] = content[: frames.end] + bytes(BLOCK_BYTES)
+                    return copying.pop_all()
+        raise StorageError(f"the log in {self._store} is written faster than it can be read")
+
+    def _start_copier(self, copying: ExitStack, *, compact: bool) -> None:
+        self._failure = None
         self._pipe, write_end = os.pipe()
         self._copier = threading.Thread(target=self._copy, args=(write_end, compact), daemon=True)
         self._copier.start()
+        copying.callback(self._copier.join)
+        copying.callback(os.close, self._pipe)  # ends a copier that is not done
         # The first bytes come once LMDB has registered the reader.
         self._first = os.read(self._pipe, _CHUNK_BYTES)
-        self.bytes_max = (store / DATA_FILE).stat().st_size
 
     def __enter__(self) -> Self:
         return self
@@ -65,9 +108,7 @@ class Snapshot:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        os.close(self._pipe)  # ends a copier that is not done
-        self._copier.join()
-        self._env.close()
+        self._opened.close()
 
     def chunks(self) -> Iterator[bytes]:
         """The content of the copy's data file, in order; to be called once.

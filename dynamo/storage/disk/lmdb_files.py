@@ -11,6 +11,9 @@ from dynamo.storage.disk.files import sync_directory
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.engine import Table
 
+MARK_TABLE: Final = b"log"
+"""The table of the log's mark, which the engine's users do not see."""
+
 _LOCK_FILE: Final = "lock.mdb"
 _LOCK_BYTES: Final = 8192  # of LMDB's usual 126 readers
 _NEW: Final = "new"
@@ -33,9 +36,10 @@ def create_store(path: Path) -> None:
         # Tried first, because LMDB may report a full disk as "Input/output error".
         (new / DATA_FILE).write_bytes(bytes(_NEW_BYTES_MAX))
         (new / DATA_FILE).unlink()
-        with lmdb.open(str(new), max_dbs=len(Table), lock=False) as env:
+        with lmdb.open(str(new), max_dbs=len(Table) + 1, lock=False) as env:
             for table in Table:
                 env.open_db(table.value.encode())
+            env.open_db(MARK_TABLE)
         (new / DATA_FILE).replace(path / DATA_FILE)
     finally:
         shutil.rmtree(new, ignore_errors=True)

@@ -2,15 +2,24 @@
 
 import asyncio
 import errno
+import os
 import resource
 from contextlib import contextmanager
+from unittest import mock
 
 import lmdb
 
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 
 QUEUED_BYTES_MAX = 64 * 2**20
+
+NO_LOG = LogLimits(bytes_max=2**60)
+"""No disk has room for this log, so each group is a transaction of LMDB."""
+
+SHORT_LOG = LogLimits(bytes_max=2**14)
+"""A checkpoint after every third frame."""
 
 
 class MemoryMedium:
@@ -32,17 +41,22 @@ class MemoryMedium:
 class LmdbMedium:
     """What survives an engine: a directory."""
 
-    def __init__(self, path):
+    def __init__(self, path, limits):
         self.path = path
+        self.limits = limits
 
     def open(self, *, queued_bytes_max=QUEUED_BYTES_MAX):
-        return LmdbEngine(self.path, queued_bytes_max=queued_bytes_max)
+        return LmdbEngine(self.path, queued_bytes_max=queued_bytes_max, log_limits=self.limits)
 
     @contextmanager
     def failing_flush(self, engine):
         """The next group that is committed inside fails to reach the disk."""
-        engine._env = FailingOnce(engine._env)
-        yield
+        if self.limits is NO_LOG:
+            engine._lmdb._env = FailingOnce(engine._lmdb._env)
+            yield
+        else:
+            with mock.patch.object(os, "pwrite", side_effect=OSError(errno.EIO, "I/O error")):
+                yield
 
 
 class FailingOnce:

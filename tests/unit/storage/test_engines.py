@@ -13,18 +13,23 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from dynamo.errors import CommitFailed, Overloaded
+from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Put, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
-from tests.unit.storage.engines import LmdbMedium, MemoryMedium, committed
+from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
 T = TypeVar("T")
 
 OBJECTS, HINTS, META = Table.OBJECTS, Table.HINTS, Table.META
 
+LOGS = {"log": LogLimits(), "short log": SHORT_LOG, "no log": NO_LOG}
 
-@pytest.fixture(params=["memory", "lmdb"])
+
+@pytest.fixture(params=["memory", *LOGS])
 def medium(request, tmp_path):
-    return MemoryMedium() if request.param == "memory" else LmdbMedium(tmp_path)
+    return (
+        MemoryMedium() if request.param == "memory" else LmdbMedium(tmp_path, LOGS[request.param])
+    )
 
 
 @pytest.fixture
@@ -303,6 +308,10 @@ class EngineModel(RuleBasedStateMachine):
         )
         assert self.engine.scan(table, start, stop, limit) == wanted[:limit]
 
+    @rule(table=tables)
+    def count(self, table):
+        assert self.engine.count(table) == len(self.model[table])
+
     @rule()
     def open_again(self):
         self.run(self.engine.close())
@@ -321,7 +330,7 @@ class MemoryModel(EngineModel):
 class LmdbModel(EngineModel):
     def medium(self):
         self.path = Path(tempfile.mkdtemp())
-        return LmdbMedium(self.path)
+        return LmdbMedium(self.path, SHORT_LOG)
 
     def teardown(self):
         super().teardown()

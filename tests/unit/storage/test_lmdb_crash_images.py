@@ -23,7 +23,7 @@ from typing import NamedTuple
 from dynamo.errors import CommitFailed
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Delete, Operation, Put, Table
-from tests.unit.storage.engines import FailingOnce, committed
+from tests.unit.storage.engines import NO_LOG, FailingOnce, committed
 
 Pairs = dict[Table, dict[bytes, bytes]]
 
@@ -75,7 +75,7 @@ def part(file, number, size):
 
 async def steps(path, rng):
     """A store that grows, shrinks and is written over, commit by commit."""
-    engine = LmdbEngine(path)
+    engine = LmdbEngine(path, log_limits=NO_LOG)
     file = (path / "data.mdb").read_bytes()
     pairs = {table: {} for table in Table}
     for number in range(COMMITS):
@@ -177,7 +177,7 @@ class Place:
         with self._file.open("r+b") as file:
             file.write(content)
             file.truncate()
-        return LmdbEngine(self._path, durability="os")
+        return LmdbEngine(self._path, durability="os", log_limits=NO_LOG)
 
     async def pairs_of(self, content):
         engine = self.open(content)
@@ -276,10 +276,10 @@ def is_inside_a_value(step, page):
 async def test_a_failed_flush_is_not_tried_again_and_nothing_is_acknowledged_any_more(
     tmp_path, monkeypatch
 ):
-    engine = LmdbEngine(tmp_path)
+    engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     assert await committed(engine, Put(Table.OBJECTS, b"before", b"1")) is None
-    env = FailingOnce(engine._env)
-    monkeypatch.setattr(engine, "_env", env)
+    env = FailingOnce(engine._lmdb._env)
+    monkeypatch.setattr(engine._lmdb, "_env", env)
     group = [committed(engine, Put(Table.OBJECTS, b"%d" % number, b"2")) for number in range(3)]
     told = await asyncio.gather(*group)
     assert [type(error) for error in told] == [CommitFailed] * 3

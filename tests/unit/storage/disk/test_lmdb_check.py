@@ -15,7 +15,7 @@ from dynamo.errors import StartupError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Delete, Put, Table
-from tests.unit.storage.engines import committed
+from tests.unit.storage.engines import NO_LOG, committed
 
 META_BYTES = 2 * 4096
 
@@ -63,7 +63,7 @@ async def copy(tmp_path, request, monkeypatch):
     store.mkdir()
     with monkeypatch.context() as patched:
         patched.setattr(time, "time", lambda: now_s - 3600)
-        engine = LmdbEngine(store)
+        engine = LmdbEngine(store, log_limits=NO_LOG)
     await write(engine, b"1" * 1000)
     shutil.copytree(store, tmp_path / "copy", copy_function=request.param)
     await engine.close()
@@ -102,7 +102,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
     mark = (copy / "in-use").read_bytes()
     data = copy / DATA_FILE
     head = data.read_bytes()[:META_BYTES]
-    engine = LmdbEngine(copy)
+    engine = LmdbEngine(copy, log_limits=NO_LOG)
     await write(engine, b"2")
     await engine.close()
     with data.open("r+b") as file:  # the roots of the trees were copied first
@@ -114,7 +114,7 @@ async def test_a_copy_of_a_store_at_work_is_refused_if_it_is_of_two_moments(copy
 
 
 async def test_a_file_that_ends_within_a_value_is_refused(tmp_path):
-    engine = LmdbEngine(tmp_path)
+    engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     for number in range(5):  # so that there is room for the tree before the value
         assert await committed(engine, Put(Table.META, b"%d" % number, b"v")) is None
     assert await committed(engine, Put(Table.OBJECTS, b"k", b"v" * 100_000)) is None
@@ -147,7 +147,7 @@ async def test_a_store_that_could_not_be_read_is_read_through(tmp_path, reads):
 
 async def test_whatever_the_engine_writes_is_whole(tmp_path):
     """Otherwise a good store could be refused."""
-    engine = LmdbEngine(tmp_path, durability="os")
+    engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     rng = random.Random(1)
     for number in range(300):
         batch = []

@@ -12,7 +12,7 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Put, Table
-from tests.unit.storage.engines import committed
+from tests.unit.storage.engines import NO_LOG, committed
 
 KEYS = 50
 
@@ -22,9 +22,11 @@ WRITER = f"""
 import asyncio, pathlib, sys
 from dynamo.storage.engine import Put, Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.log.logged_store import LogLimits
 
 async def write_until_killed():
-    engine = LmdbEngine(pathlib.Path(sys.argv[1]), durability="os")
+    limits = LogLimits(bytes_max=2**18)
+    engine = LmdbEngine(pathlib.Path(sys.argv[1]), log_limits=limits)
     for number in range(10**9):
         told = asyncio.get_running_loop().create_future()
         key, text = b"%d" % (number % {KEYS}), b"%d" % number
@@ -67,6 +69,7 @@ def copy(store, to, *, compact=False):
     to.mkdir()
     with Snapshot(store, compact=compact) as held:
         size = (to / DATA_FILE).write_bytes(b"".join(held.chunks()))
+        size += sum((to / name).write_bytes(content) for name, content in held.log.items())
         assert size <= held.bytes_max
     return size
 
@@ -95,7 +98,7 @@ def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
 
 async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
     (tmp_path / "store").mkdir()
-    engine = LmdbEngine(tmp_path / "store")
+    engine = LmdbEngine(tmp_path / "store", log_limits=NO_LOG)
     for value in (b"v" * 10**6, b"v"):
         assert await committed(engine, Put(Table.OBJECTS, b"k", value)) is None
     await engine.close()
@@ -115,7 +118,7 @@ async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
 
 
 async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
-    engine = LmdbEngine(tmp_path, durability="os")
+    engine = LmdbEngine(tmp_path, durability="os", log_limits=NO_LOG)
     value = b"v" * 100_000
     assert await committed(engine, Put(Table.OBJECTS, b"k", value)) is None
     with process(READER, tmp_path) as reader:

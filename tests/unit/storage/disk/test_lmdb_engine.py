@@ -11,7 +11,7 @@ import pytest
 from dynamo.errors import CommitFailed, StartupError, StorageError
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Delete, Put, Table
-from tests.unit.storage.engines import committed, files_of_at_most, writes_cut_short
+from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
 
 OBJECTS = Table.OBJECTS
 
@@ -52,7 +52,7 @@ async def test_a_map_that_filled_up_takes_again_what_fits_after_a_deletion(
 
 
 async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
-    engine = LmdbEngine(tmp_path)
+    engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     small, large = b"v" * 10, b"v" * 100_000
     for operation in (Put(OBJECTS, b"0", large), Delete(OBJECTS, b"0"), Put(OBJECTS, b"0", small)):
         await committed(engine, operation)  # now the file has free pages to reuse
@@ -78,7 +78,7 @@ async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
 async def test_when_nobody_knows_which_state_is_on_the_disk_nothing_is_stored_any_more(
     tmp_path,
 ):
-    engine = LmdbEngine(tmp_path)
+    engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     assert await committed(engine, Put(OBJECTS, b"before", b"1")) is None
     # The root of the tree is written through a descriptor of its own.
     (roots,) = (
@@ -126,7 +126,7 @@ async def test_a_store_is_made_wholly_or_not_at_all(tmp_path, room_bytes):
 
 async def test_a_store_that_cannot_be_read_says_so(tmp_path):
     engine = LmdbEngine(tmp_path)
-    engine._env.close()
+    engine._lmdb._env.close()
     with pytest.raises(StorageError):
         engine.get(OBJECTS, b"k")
     with pytest.raises(StorageError):
@@ -150,7 +150,7 @@ async def test_the_writer_need_not_wait_long_for_the_interpreter(tmp_path):
 
 
 async def test_reads_do_not_keep_old_pages(tmp_path):
-    engine = LmdbEngine(tmp_path)
+    engine = LmdbEngine(tmp_path, log_limits=NO_LOG)
     value = b"v" * 100_000
     for _ in range(50):
         assert await committed(engine, Put(OBJECTS, b"k", value)) is None

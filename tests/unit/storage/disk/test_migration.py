@@ -28,7 +28,7 @@ from tests.unit.storage.samples import A, B, key, state
 PARTITIONS = 16
 MAP_BYTES_MAX = 2**30
 N1, N12 = NodeId("n1"), NodeId("n12")
-partition_of = Ring((), PARTITIONS).partition_of
+partition_of = Ring(PARTITIONS).partition_of
 
 HELD = {
     (N1, key(b"1")): state(A, b"x"),

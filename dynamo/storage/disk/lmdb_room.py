@@ -1,0 +1,116 @@
+"""Knows how far the file of an LMDB store can grow, and reserves room for writes that come later.
+
+On Linux the file system allocates the blocks behind the end of the file (fallocate), so that a
+quota counts them and no other program takes them. Elsewhere, free space is only looked at.
+"""
+
+import ctypes
+import os
+import resource
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from dynamo.errors import NoRoom
+from dynamo.storage.disk.files import NO_ROOM_CODES
+
+_STEP_BYTES: Final = 2**20
+
+_COPIES_BYTES: Final = 2**25
+"""Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
+
+_NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
+_TRIED_BYTES: Final = 2**16
+_KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
+
+_fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
+if _fallocate is not None:
+    _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long)
+
+
+class Room:
+    """The room of one store.
+
+    Attributes:
+        held_bytes: the pages that it has, unused ones included.
+    """
+
+    def __init__(self, env: lmdb.Environment, data: Path) -> None:
+        self.held_bytes = 0
+        self._env = env
+        self._page_bytes = env.stat()["psize"]
+        self._map_bytes = env.info()["map_size"]
+        self._reserved_end = 0
+        self._allocated_end = 0
+        self._file = os.open(data, os.O_RDWR)
+        self.measure()
+
+    def measure(self) -> None:
+        """A transaction was committed."""
+        self.held_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
+
+    @property
+    def free_bytes(self) -> int:
+        """By how much the file can grow, as map, disk and the limits of the process allow."""
+        disk = os.fstatvfs(self._file)
+        limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+        end = min(
+            self._map_bytes,
+            max(self.held_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize,
+            sys.maxsize if limit == resource.RLIM_INFINITY else limit,
+        )
+        return max(end - self.held_bytes, 0)
+
+    def needed_bytes(self, keys: int, size_bytes: int) -> int:
+        """By how much the file may grow for writes of so many keys, of this size together.
+
+        New pages may be only a third full, and each key may split an old page and have it copied.
+        """
+        touched_bytes = min(keys * self._page_bytes, self.held_bytes)
+        new_bytes = 3 * (size_bytes + keys * _NODE_BYTES)
+        return new_bytes + touched_bytes + min(2 * touched_bytes, _COPIES_BYTES) + _STEP_BYTES
+
+    def reserve(self, keys: int, size_bytes: int) -> None:
+        """Have room for such writes, which include those of earlier calls that are still to come.
+
+        Raises:
+            NoRoom: there is not so much.
+        """
+        held_bytes, needed_bytes = self.held_bytes, self.needed_bytes(keys, size_bytes)
+        if held_bytes + needed_bytes <= self._reserved_end:
+            return
+        needed_bytes += _STEP_BYTES
+        if needed_bytes > (free_bytes := self.free_bytes):
+            raise NoRoom(f"no room on the disk: needed {needed_bytes} bytes, got {free_bytes}")
+        start, end = max(held_bytes, self._allocated_end), held_bytes + needed_bytes
+        if _fallocate is not None:
+            if _fallocate(self._file, _KEEP_SIZE, start, end - start) == 0:
+                self._allocated_end = end
+            elif (code := ctypes.get_errno()) in NO_ROOM_CODES:
+                raise NoRoom(f"no room on the disk: {os.strerror(code)}")
+        self._reserved_end = end
+
+    def release(self) -> None:
+        """Give back what is reserved. No transaction may be writing."""
+        self._reserved_end = self._allocated_end = 0
+        with suppress(OSError):
+            os.ftruncate(self._file, os.fstat(self._file).st_size)
+
+    def can_grow(self) -> bool:
+        """Whether some more bytes can be written behind the end of the file."""
+        self._reserved_end = self._allocated_end = 0  # the truncation gives them back
+        try:
+            end = os.fstat(self._file).st_size
+            try:
+                return os.pwrite(self._file, bytes(_TRIED_BYTES), end) == _TRIED_BYTES
+            finally:
+                os.ftruncate(self._file, end)
+        except OSError as error:
+            return error.errno not in NO_ROOM_CODES
+
+    def close(self) -> None:
+        """No calls afterwards."""
+        os.close(self._file)

@@ -1,0 +1,196 @@
+"""The tables of a node in LMDB, a copy-on-write B+ tree in a memory-mapped file.
+
+Each read has a transaction of its own that ends at once, because an open one keeps LMDB from
+reusing pages that are freed later. Beside the tables the store keeps the mark of its log.
+"""
+
+import errno
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from itertools import takewhile
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import lmdb
+
+from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
+from dynamo.storage.disk.files import NO_ROOM_CODES
+from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
+from dynamo.storage.disk.lmdb_files import MARK_TABLE, create_store, reserve_lock
+from dynamo.storage.disk.lmdb_room import Room
+from dynamo.storage.engine import Table
+from dynamo.storage.records import seal, unseal
+
+Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
+"""Keys, each once, with their new values; None deletes."""
+
+_MARK_KEY: Final = b"mark"
+_GENERATION_BYTES: Final = 8
+
+
+class LogMark(NamedTuple):
+    """Says which log belongs to a store. A mark that was replaced never returns.
+
+    Attributes:
+        generation: the first one of the log that the tables may lack.
+        salt: of the log's files; b"" if there is no log, and the tables have everything.
+    """
+
+    generation: int = 0
+    salt: bytes = b""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether there is a log."""
+        return bool(self.salt)
+
+
+def read_mark(env: lmdb.Environment) -> LogMark:
+    """The mark of a store now.
+
+    Raises:
+        Corrupted, lmdb.Error: it cannot be read.
+    """
+    try:
+        table = env.open_db(MARK_TABLE, create=False)
+    except lmdb.NotFoundError:  # formats 2 to 4
+        return LogMark()
+    with env.begin(table) as reading, reading.cursor() as cursor:
+        if not cursor.first():
+            return LogMark()
+        try:
+            _, mark = unseal(cursor.key(), 0, cursor.value())
+        except Corrupted as error:
+            raise Corrupted(f"{Path(env.path(), DATA_FILE)} is damaged: {error}") from error
+    return LogMark(int.from_bytes(mark[:_GENERATION_BYTES], "big"), mark[_GENERATION_BYTES:])
+
+
+class LmdbStore:
+    """An open store. Any thread may read, and one at a time may write. Reads raise StorageError.
+
+    Attributes:
+        mark: the one that is stored.
+        room: how large the store is and may become.
+    """
+
+    def __init__(self, path: Path, *, sync: bool, map_bytes_max: int) -> None:
+        """Open the store in a directory, or make it.
+
+        Raises:
+            StartupError, Corrupted, lmdb.Error, OSError: it cannot be opened.
+        """
+        data = path / DATA_FILE
+        if not data.exists():
+            create_store(path)
+        elif data.stat().st_size == 0:
+            raise StartupError(
+                f"{data} is empty: its content was lost;"
+                " remove the node's data directory to start it with nothing"
+            )
+        with ExitStack() as opened:
+            mark_in_use(path)
+            opened.callback(mark_unused, path)
+            reserve_lock(path)
+            self._env = lmdb.open(
+                str(path),
+                map_size=map_bytes_max,
+                max_dbs=len(Table) + 1,
+                sync=sync,
+                readahead=False,  # keys are hashed, so the page behind is seldom read next
+            )
+            opened.callback(self._env.close)
+            self._tables = {table: self._env.open_db(table.value.encode()) for table in Table}
+            self._marks = self._env.open_db(MARK_TABLE)
+            self.mark = read_mark(self._env)
+            if sync:  # a process that was killed may have left the mark only in the system's cache
+                self._env.sync(True)
+            self.room = Room(self._env, data)
+            opened.callback(self.room.close)
+            self.close = opened.pop_all().close
+
+    def get(self, table: Table, key: bytes) -> bytes | None:
+        """The value of a key, or None."""
+        try:
+            reading = self._env.begin(self._tables[table])
+            try:
+                return reading.get(key)
+            finally:
+                reading.abort()
+        except lmdb.Error as error:
+            raise _unreadable(table, error) from error
+
+    @contextmanager
+    def rows(
+        self, table: Table, start: bytes, stop: bytes | None
+    ) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        """The pairs with start <= key < stop (None: to the end), read as they are taken."""
+        try:
+            with self._env.begin(self._tables[table]) as reading, reading.cursor() as cursor:
+                keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
+                wanted = keys if stop is None else takewhile(stop.__gt__, keys)
+                yield ((key, cursor.value()) for key in wanted)
+        except lmdb.Error as error:
+            raise _unreadable(table, error) from error
+
+    def count(self, table: Table, changes: Mapping[bytes, bytes | None]) -> int:
+        """How many pairs a table would have after some changes."""
+        try:
+            with self._env.begin(self._tables[table]) as reading, reading.cursor() as cursor:
+                entries: int = reading.stat(self._tables[table])["entries"]
+                replaced = sum(map(cursor.set_key, changes))
+        except lmdb.Error as error:
+            raise _unreadable(table, error) from error
+        return entries - replaced + sum(value is not None for value in changes.values())
+
+    def write(self, changes: Changes, mark: LogMark | None = None) -> None:
+        """Store changes, and a mark if one is given, in one transaction, and flush it.
+
+        Raises:
+            NoRoom: it does not fit; the store is as before.
+            lmdb.Error: the disk failed, and nobody knows what is on it.
+        """
+        try:
+            # Otherwise the pages that a killed backup was reading would never be reused.
+            self._env.reader_check()
+            with self._env.begin(write=True) as writing:
+                for table, rows in changes.items():
+                    db = self._tables[table]
+                    for key, value in rows:
+                        if value is None:
+                            writing.delete(key, db=db)
+                    with writing.cursor(db) as cursor:
+                        cursor.putmulti([(key, value) for key, value in rows if value is not None])
+                if mark is not None:
+                    payload = mark.generation.to_bytes(_GENERATION_BYTES, "big") + mark.salt
+                    writing.put(_MARK_KEY, seal(_MARK_KEY, _MARK_KEY, payload), db=self._marks)
+        except lmdb.Error as error:
+            if self._is_no_room(error):
+                raise NoRoom(f"no room on the disk: {error}") from error
+            raise
+        self.mark = mark or self.mark
+        self.room.measure()
+
+    def _is_no_room(self, error: Exception) -> bool:
+        """Whether the disk only had no room: nothing was lost, and a smaller batch may fit.
+
+        LMDB writes new pages that nothing refers to, flushes them, and only then writes the meta
+        page that refers to them. If that last step fails, it is unknown which state is on the disk,
+        and LMDB refuses all further transactions (`mdb_env_write_meta`). If an earlier step fails,
+        the old state is untouched.
+
+        The error of an earlier step is ambiguous. LMDB reports EIO if the system cuts a write short
+        for a full disk, a quota or a limit of the process (`mdb_page_flush`). The system reports
+        EIO for a failed flush as well. So this tries to write to the file.
+        """
+        if isinstance(error, lmdb.MapFullError | lmdb.TxnFullError):
+            return True
+        try:
+            self._env.begin().abort()
+        except lmdb.Error:
+            return False
+        code = getattr(error, "code", None)
+        return code in NO_ROOM_CODES or (code == errno.EIO and not self.room.can_grow())
+
+
+def _unreadable(table: Table, error: lmdb.Error) -> StorageError:
+    return StorageError(f"cannot read {table.value}: {error}")

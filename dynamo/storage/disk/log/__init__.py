@@ -1,0 +1,1 @@
+"""The write-ahead log before LMDB, and what it holds in memory."""

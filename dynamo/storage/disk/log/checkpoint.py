@@ -1,0 +1,115 @@
+"""Writes memtables to LMDB, in the order of keys and in transactions of bounded size.
+
+LMDB holds a copy of each page that a transaction changes, and in a large store each key has a page
+of its own. One transaction for a whole memtable would take 250 MB of memory, as much more of the
+disk, and a flush behind which the log would wait. A crash between two transactions does no harm:
+the mark moves last, so the log is replayed over whatever part LMDB has.
+"""
+
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from dynamo.errors import NoRoom
+from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
+from dynamo.storage.engine import Table
+
+_STEP_KEYS_MAX: Final = 1024
+_STEP_BYTES_MAX: Final = 2**22
+
+
+class Checkpoint:
+    """Writes one memtable in a thread of its own, and then the mark."""
+
+    def __init__(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
+        """Start. The memtable must not change any more."""
+        self._share = 0.0
+        self._has_ended = False
+        self._error: Exception | None = None
+        self._progress = threading.Condition()
+        threading.Thread(
+            target=self._run, args=(store, memtable, mark), name="checkpoint", daemon=True
+        ).start()
+
+    def wait(self, share: float) -> bool:
+        """Wait until more than a share of it is written, or all; returns whether it has ended.
+
+        Raises:
+            Exception: what ended it, as of `LmdbStore.write`.
+        """
+        with self._progress:
+            self._progress.wait_for(lambda: self._has_ended or self._share > share)
+            if self._error is not None:
+                raise self._error
+            return self._has_ended
+
+    def _run(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
+        failure = None
+        keys = 0
+        try:
+            for table in Table:
+                for rows in _steps(memtable.rows(table)):
+                    store.write({table: rows})
+                    keys += len(rows)
+                    with self._progress:
+                        self._share = keys / memtable.keys
+                        self._progress.notify()
+            store.write({}, mark)
+        except Exception as error:  # whatever it is, the writer must hear of it
+            failure = error
+        with self._progress:
+            self._has_ended, self._error = True, failure
+            self._progress.notify()
+
+
+def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
+    """Write what LMDB lacks of some memtables, given newest first, in as little room as can be.
+
+    Raises:
+        NoRoom: some of it does not fit.
+        lmdb.Error, StorageError: the disk failed.
+    """
+    freeing: dict[Table, list[Row]] = {table: [] for table in Table}
+    taking: dict[Table, list[Row]] = {table: [] for table in Table}
+    for table in Table:
+        rows: Iterable[Row] = ()
+        for memtable in reversed(memtables):
+            rows = overlaid(memtable.rows(table), rows)
+        for key, value in rows:
+            held = store.get(table, key)
+            if held != value:
+                is_smaller = len(value or b"") < len(held or b"")
+                (freeing if is_smaller else taking)[table].append((key, value))
+    for table in Table:
+        for step in _steps(freeing[table]):
+            _write_in_halves(store, table, step)
+    # LMDB reuses freed pages two transactions later.
+    store.write({}, store.mark)
+    for table in Table:
+        for step in _steps(taking[table]):
+            # Not in halves: that would take the last pages, without which nothing can be deleted.
+            store.write({table: step})
+
+
+def _write_in_halves(store: LmdbStore, table: Table, rows: list[Row]) -> None:
+    try:
+        store.write({table: rows})
+    except NoRoom:
+        if len(rows) == 1:
+            raise
+        _write_in_halves(store, table, rows[: len(rows) // 2])
+        _write_in_halves(store, table, rows[len(rows) // 2 :])
+
+
+def _steps(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    step: list[Row] = []
+    size_bytes = 0
+    for row in rows:
+        step.append(row)
+        size_bytes += len(row[1] or b"")
+        if len(step) == _STEP_KEYS_MAX or size_bytes >= _STEP_BYTES_MAX:
+            yield step
+            step, size_bytes = [], 0
+    if step:
+        yield step

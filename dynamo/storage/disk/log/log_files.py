@@ -1,0 +1,164 @@
+"""The two files of the log: generations are written to them in turns.
+
+A file is filled with zeros before frames are written to it, and then written over and over. So the
+flush of a frame changes no size and allocates no block, which spares the file system a commit of
+its journal, and a full disk shows before a frame is begun.
+"""
+
+import logging
+import os
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dynamo.errors import Corrupted, NoRoom
+from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory
+from dynamo.storage.disk.lmdb_store import LogMark
+from dynamo.storage.disk.log.frames import (
+    BLOCK_BYTES,
+    Generation,
+    empty_file,
+    frame,
+    read_generation,
+)
+
+log = logging.getLogger(__name__)
+
+LOG_FILES: Final = ("log.0", "log.1")
+
+_GROWTH_BYTES: Final = 2**18  # zeros at once: the group that waits for them loses under 1 ms
+
+_SPARE_BYTES: Final = 2**20
+"""Kept behind the last frame, for the writes that get a node out of a full disk."""
+
+
+class LogFile(NamedTuple):
+    """A file as it was read."""
+
+    path: Path
+    content: bytes
+    frames: Generation
+
+
+def read_log(store: Path, mark: LogMark) -> tuple[LogFile, LogFile]:
+    """The generation that `mark` names, and the next one, which may have no frames.
+
+    Raises:
+        Corrupted: the log lacks something that was durable.
+        OSError: a file cannot be read.
+    """
+    # The newer first: if a running node has begun it, the older is complete.
+    newer = _read(store, mark.salt, mark.generation + 1)
+    older = _read(store, mark.salt, mark.generation)
+    if older.frames.end < newer.frames.end_before:
+        raise Corrupted(
+            f"{older.path} is damaged: needed frames up to byte {newer.frames.end_before},"
+            f" got them up to {older.frames.end}"
+        )
+    return older, newer
+
+
+def _read(store: Path, salt: bytes, generation: int) -> LogFile:
+    path = store / LOG_FILES[generation % 2]
+    try:
+        content = path.read_bytes()
+        return LogFile(path, content, read_generation(content, salt, generation))
+    except FileNotFoundError as error:
+        raise Corrupted(f"{path} is missing") from error
+    except Corrupted as error:
+        raise Corrupted(f"{path} is damaged: {error}") from error
+
+
+def create_log(store: Path, salt: bytes) -> None:
+    """Make both files, without frames.
+
+    Raises:
+        OSError: the disk has no room, or failed.
+    """
+    for name in LOG_FILES:
+        with (store / name).open("wb") as file:
+            file.write(empty_file(salt))
+            file.flush()
+            os.fsync(file.fileno())
+    sync_directory(store)
+
+
+def remove_log(store: Path) -> None:
+    """Remove the files of a log that no mark names. Those that stay do no harm."""
+    for name in LOG_FILES:
+        with suppress(OSError):
+            (store / name).unlink()
+
+
+class LogWriter:
+    """Appends frames. Its methods raise OSError.
+
+    Attributes:
+        mark: names the generation that is being written.
+        end: the offset of its next frame.
+    """
+
+    def __init__(self, store: Path, mark: LogMark, *, sync: bool) -> None:
+        """Begin at the start of the generation that `mark` names."""
+        self.mark = mark
+        self.end = BLOCK_BYTES
+        self._end_before = 0
+        self._files: list[int] = []
+        with ExitStack() as opened:
+            for name in LOG_FILES:
+                # O_DSYNC: one system call a frame, so the interpreter's lock is taken back once.
+                self._files.append(os.open(store / name, os.O_RDWR | (os.O_DSYNC if sync else 0)))
+                opened.callback(os.close, self._files[-1])
+            self._sizes = [os.fstat(file).st_size for file in self._files]
+            self.close = opened.pop_all().close
+
+    def resume(self, found: LogFile) -> None:
+        """Go on behind the frames that were read of the current generation.
+
+        The last of them may be only in the system's cache, even marked as written if its flush
+        failed. It is written again, because reads will show it and later frames follow it.
+        """
+        last, self.end = found.frames.last, found.frames.end
+        if found.frames.is_torn:
+            log.warning(
+                "the log ends in an incomplete frame, as a crash leaves it; the frame is dropped",
+                extra={"file": found.path, "offset": self.end},
+            )
+        with suppress(NoRoom):  # a node starts on a full disk
+            _write(self._files[self.mark.generation % 2], found.content[last : self.end], last)
+        for file in self._files:
+            os.fsync(file)
+
+    def append(self, body: bytes, *, use_spare: bool = False) -> None:
+        """Write a frame, durably. After an error, the next frame takes its place.
+
+        Raises:
+            NoRoom: it does not fit.
+        """
+        generation, salt = self.mark
+        turn = generation % 2
+        data = frame(salt, generation, self.end, self._end_before, body)
+        end = self.end + len(data)
+        size = end + (BLOCK_BYTES if use_spare else _SPARE_BYTES)
+        if size > self._sizes[turn]:
+            size += _GROWTH_BYTES
+            _write(self._files[turn], bytes(size - self._sizes[turn]), self._sizes[turn])
+            self._sizes[turn] = size
+        _write(self._files[turn], data, self.end)
+        self.end = end
+
+    def rotate(self) -> None:
+        """Begin the next generation. It overwrites the one before the current."""
+        self.mark = LogMark(self.mark.generation + 1, self.mark.salt)
+        self._end_before, self.end = self.end, BLOCK_BYTES
+
+
+def _write(file: int, data: bytes, offset: int) -> None:
+    try:
+        done = os.pwrite(file, data, offset)
+        while done < len(data):  # cut short: the next call says why
+            done += os.pwrite(file, memoryview(data)[done:], offset + done)
+    except OSError as error:
+        if error.errno in NO_ROOM_CODES:
+            raise NoRoom(f"no room on the disk: {error.strerror}") from error
+        raise

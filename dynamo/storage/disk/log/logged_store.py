@@ -1,0 +1,281 @@
+"""Makes groups of batches durable: in the log, or in LMDB itself where room is short.
+
+The stored state is always LMDB with the log replayed over it, from the generation that LMDB's mark
+names. Each step keeps that true:
+
+1. The log is opened: its files are made, then the mark names them.
+2. A group is one frame of the current generation, and enters the newest memtable once durable.
+3. When that is full, the next generation begins in the other file, and a checkpoint writes the
+   memtable to LMDB and then moves the mark. Only after that is its file written again.
+4. The log is closed: LMDB gets all memtables, then the mark says so, then the files are removed.
+5. Groups go straight to LMDB only while the log is closed.
+
+What the log acknowledges must fit into LMDB later, so room for it is reserved first. If there is
+none, the log is closed, and LMDB decides for each batch whether it fits. A reservation can prove
+too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only what
+frees room or lets the node start, until an attempt to close it succeeds.
+"""
+
+import math
+import os
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dynamo.errors import CommitFailed, NoRoom, StorageError
+from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
+from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
+from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
+from dynamo.storage.disk.log.memtable import Memtable
+from dynamo.storage.disk.log.overlay import Overlay
+from dynamo.storage.engine import Batch, Put, Table
+
+Errors = list[StorageError | None]
+"""For each batch of a group: None if it is durable."""
+
+_STUCK_FILL_MAX: Final = 2.0
+
+
+class LogLimits(NamedTuple):
+    """When a checkpoint begins. Memory and disk hold two generations at most.
+
+    Attributes:
+        bytes_max: the size of a generation's frames.
+        keys_max: the weight of its memtable. A key takes about 150 bytes besides its data.
+        rest_s: the time without a write. Also the pause between attempts to open the log, or to
+            close one that is stuck.
+    """
+
+    bytes_max: int = 32 * 2**20
+    keys_max: int = 2**16
+    rest_s: float = 1.0
+
+
+class LoggedStore:
+    """LMDB and its log. Its methods block, and run one at a time, never beside `overlay.show`.
+
+    Attributes:
+        overlay: for reads. It must be shown what `write` made durable before the next call.
+        failure: why nothing can be stored any more.
+    """
+
+    def __init__(self, path: Path, store: LmdbStore, limits: LogLimits, *, sync: bool) -> None:
+        """Read the log into memory, if there is one. That needs no room on the disk.
+
+        Raises:
+            Corrupted: the log is damaged.
+            OSError: it cannot be read.
+        """
+        self.overlay = Overlay(store)
+        self.failure: CommitFailed | None = None
+        self._path = path
+        self._store = store
+        self._limits = limits
+        self._sync = sync
+        self._log: LogWriter | None = None
+        self._checkpoint: Checkpoint | None = None
+        self._is_stuck = False
+        self._retry_at_s = -math.inf
+        if store.mark.is_open:
+            self._recover()
+        else:
+            remove_log(path)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether `rest` has nothing to do."""
+        has_work = self._is_stuck or any(memtable.keys for memtable in self.overlay.memtables)
+        return self.failure is not None or not has_work
+
+    def write(self, batches: Sequence[Batch]) -> Errors:
+        """Store a group. Never raises."""
+        if self.failure is None:
+            try:
+                return self._write(batches) if any(batches) else [None] * len(batches)
+            except Exception as error:  # whatever it is, the commits must be told
+                self._fail(error)
+        return [self.failure] * len(batches)
+
+    def rest(self) -> None:
+        """Nothing is being written: take the next step towards an empty log. Never raises."""
+        if self._log is None or self.is_settled:
+            return
+        try:
+            if not self._is_stuck:
+                with suppress(NoRoom):
+                    if self._await_checkpoint(self._log, -1) and self.overlay.memtables[0].keys:
+                        self._rotate(self._log)
+                    return
+            self._close_log(self._log)
+        except Exception as error:  # the next commit reports it
+            self._fail(error)
+
+    def close(self) -> None:
+        """Leave all in LMDB if that can be done, and otherwise in the log. Never raises."""
+        try:
+            self._join_checkpoint()
+            if self._log is not None and self.failure is None:
+                self._close_log(self._log)
+        except Exception as error:  # the next start replays the log
+            self._fail(error)
+        if self._log is not None:
+            self._log.close()
+
+    def _fail(self, error: Exception) -> None:
+        if self.failure is None:
+            self.failure = CommitFailed(f"the disk failed, and may have lost data: {error}")
+
+    # -- groups ----------------------------------------------------------------------------------
+
+    def _write(self, batches: Sequence[Batch]) -> Errors:
+        if self._log is None and time.monotonic() >= self._retry_at_s:
+            self._open_log()
+        if self._log is not None and not self._is_stuck:
+            try:
+                self._write_logged(self._log, batches)
+                return [None] * len(batches)
+            except NoRoom:
+                self._close_log(self._log)
+        elif self._log is not None and time.monotonic() >= self._retry_at_s:
+            self._close_log(self._log)
+        if self._log is None:
+            return self._write_directly(batches)
+        return self._write_stuck(self._log, batches)
+
+    def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
+        fill = self._fill(log)
+        # Back-pressure: the second half of a generation is handed out as the checkpoint advances.
+        # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
+        if self._await_checkpoint(log, 2 * fill - 1) and fill >= 1:
+            self._rotate(log)
+        body = encode_body(batches)
+        keys, size_bytes = sum(map(len, batches)), len(body)
+        for memtable in self.overlay.memtables:
+            keys += memtable.keys
+            size_bytes += memtable.size_bytes
+        self._store.room.reserve(keys, size_bytes)
+        log.append(body)
+
+    def _write_directly(self, batches: Sequence[Batch]) -> Errors:
+        changes = Memtable(batches).values
+        try:
+            self._store.write({table: rows.items() for table, rows in changes.items()})
+        except NoRoom as error:
+            if len(batches) == 1:
+                return [error]
+            return [error for batch in batches for error in self._write_directly([batch])]
+        return [None] * len(batches)
+
+    def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
+        refusal = NoRoom("no room on the disk: the store cannot take what its log holds")
+        has_room = self._fill(log) < _STUCK_FILL_MAX
+        errors: Errors = [
+            None if has_room and self._growth_bytes(batch) <= 0 else refusal for batch in batches
+        ]
+        taken = [batch for batch, error in zip(batches, errors, strict=True) if error is None]
+        try:
+            if any(taken):
+                log.append(encode_body(taken), use_spare=True)
+        except NoRoom as error:
+            return [error] * len(batches)
+        return errors
+
+    def _growth_bytes(self, batch: Batch) -> int:
+        """By how much a batch enlarges the values, but for the facts that a start stores."""
+        return sum(
+            (len(one.value) if isinstance(one, Put) else 0)
+            - len(self.overlay.get(one.table, one.key) or b"")
+            for one in batch
+            if one.table is not Table.META
+        )
+
+    # -- checkpoints -----------------------------------------------------------------------------
+
+    def _fill(self, log: LogWriter) -> float:
+        """How full the current generation is; 1 at its limit."""
+        limits = self._limits
+        return max(log.end / limits.bytes_max, self.overlay.memtables[0].weight / limits.keys_max)
+
+    def _rotate(self, log: LogWriter) -> None:
+        (full,) = self.overlay.memtables
+        log.rotate()
+        self.overlay.memtables = (Memtable(), full)
+        self._checkpoint = Checkpoint(self._store, full, log.mark)
+
+    def _await_checkpoint(self, log: LogWriter, share: float) -> bool:
+        """Wait until LMDB has over a share of the older memtable; returns whether it has all."""
+        memtables = self.overlay.memtables
+        if len(memtables) == 1:
+            return True
+        if self._checkpoint is None:  # a crash interrupted it
+            self._checkpoint = Checkpoint(self._store, memtables[1], log.mark)
+        if not self._checkpoint.wait(share):
+            return False
+        self._checkpoint = None
+        self.overlay.memtables = memtables[:1]
+        return True
+
+    def _join_checkpoint(self) -> None:
+        checkpoint, self._checkpoint = self._checkpoint, None
+        if checkpoint is not None:
+            with suppress(NoRoom):
+                checkpoint.wait(1)
+                self.overlay.memtables = self.overlay.memtables[:1]
+
+    # -- opening and closing the log -------------------------------------------------------------
+
+    def _recover(self) -> None:
+        older, newer = read_log(self._path, self._store.mark)
+        log = LogWriter(self._path, self._store.mark, sync=self._sync)
+        try:
+            log.resume(older)
+            self.overlay.memtables = (Memtable(older.frames.batches),)
+            if newer.frames.batches or newer.frames.is_torn:
+                log.rotate()
+                log.resume(newer)
+                self.overlay.memtables = (Memtable(newer.frames.batches), *self.overlay.memtables)
+        except OSError:
+            log.close()
+            raise
+        self._log = log
+
+    def _open_log(self) -> None:
+        """Open it if there is room for two full generations, so that it will stay open."""
+        limits, room = self._limits, self._store.room
+        self._retry_at_s = time.monotonic() + limits.rest_s
+        log_bytes = 2 * limits.bytes_max
+        if room.free_bytes < log_bytes + room.needed_bytes(2 * limits.keys_max, log_bytes):
+            return
+        mark = LogMark(self._store.mark.generation + 1, os.urandom(SALT_BYTES))
+        try:
+            create_log(self._path, mark.salt)
+            self._log = LogWriter(self._path, mark, sync=self._sync)
+            self._store.write({}, mark)
+        except (OSError, NoRoom):  # nothing depends on the files yet
+            self._forget_log()
+        else:
+            self.overlay.memtables = (Memtable(),)
+
+    def _close_log(self, log: LogWriter) -> None:
+        """Close it, or find it stuck."""
+        self._join_checkpoint()
+        try:
+            drain(self._store, self.overlay.memtables)
+            self._store.write({}, LogMark(log.mark.generation + 1))
+        except NoRoom:
+            self._is_stuck = True
+        else:
+            self._forget_log()
+            self._store.room.release()
+        self._retry_at_s = time.monotonic() + self._limits.rest_s
+
+    def _forget_log(self) -> None:
+        log, self._log = self._log, None
+        self._is_stuck = False
+        self.overlay.memtables = ()
+        if log is not None:
+            log.close()
+        remove_log(self._path)

@@ -1,0 +1,111 @@
+"""The changes of one generation of the log, in memory, until LMDB has them.
+
+A write only notes its key. Keys are sorted when a scan or a checkpoint needs them, in runs of those
+that share their first two bytes, which for most tables are the partition. So no single sort takes
+long enough to delay the event loop.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from dynamo.storage.engine import Batch, Put, Table
+
+Row = tuple[bytes, bytes | None]
+"""A key and its value; None if it was deleted."""
+
+_RUN_BYTES: Final = 2
+
+_DELETE_WEIGHT: Final = 8
+"""A delete fills a memtable as much as this many keys, because scans must step over it."""
+
+
+class _Order:
+    """The keys of one table, sorted on demand."""
+
+    def __init__(self) -> None:
+        self._prefixes: list[bytes] = []
+        self._runs: dict[bytes, list[bytes]] = {}
+        self._sorted: dict[bytes, list[bytes]] = {}
+
+    def add(self, key: bytes) -> None:
+        prefix = key[:_RUN_BYTES]
+        run = self._runs.get(prefix)
+        if run is None:
+            self._runs[prefix] = [key]
+            insort(self._prefixes, prefix)
+        else:
+            run.append(key)
+
+    def keys_from(self, start: bytes) -> Iterator[bytes]:
+        prefixes = self._prefixes
+        for index in range(bisect_left(prefixes, start[:_RUN_BYTES]), len(prefixes)):
+            run, keys = self._runs[prefixes[index]], self._sorted.get(prefixes[index], [])
+            if len(keys) < len(run):
+                # A new list, because a checkpoint and a scan may be here at the same time.
+                keys = self._sorted[prefixes[index]] = sorted(keys + run[len(keys) :])
+            for at in range(bisect_left(keys, start), len(keys)):
+                yield keys[at]
+
+
+class Memtable:
+    """The last change of each key. Any threads may read it while none changes it.
+
+    Attributes:
+        values: by table and key; None for a deleted key.
+        keys: how many there are, in all tables.
+        size_bytes: of those keys and their values.
+    """
+
+    def __init__(self, batches: Iterable[Batch] = ()) -> None:
+        self.values: dict[Table, dict[bytes, bytes | None]] = {table: {} for table in Table}
+        self.keys = 0
+        self.size_bytes = 0
+        self._deletes = 0
+        self._orders = {table: _Order() for table in Table}
+        self.apply(batches)
+
+    @property
+    def weight(self) -> int:
+        """How many keys it has, and more for each delete."""
+        return self.keys + (_DELETE_WEIGHT - 1) * self._deletes
+
+    def apply(self, batches: Iterable[Batch]) -> None:
+        """Make the changes, in order."""
+        tables = self.values
+        size_bytes = self.size_bytes
+        for batch in batches:
+            for operation in batch:
+                values, key = tables[operation.table], operation.key
+                if key in values:
+                    size_bytes -= len(values[key] or b"")
+                else:
+                    self._orders[operation.table].add(key)
+                    self.keys += 1
+                    size_bytes += len(key)
+                if type(operation) is Put:
+                    values[key] = operation.value
+                    size_bytes += len(operation.value)
+                else:
+                    values[key] = None
+                    self._deletes += 1
+        self.size_bytes = size_bytes
+
+    def rows(self, table: Table, start: bytes = b"") -> Iterator[Row]:
+        """The changes of a table from `start` on, in the order of keys."""
+        values = self.values[table]
+        return ((key, values[key]) for key in self._orders[table].keys_from(start))
+
+
+def overlaid(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:
+    """Two sorted sequences as one. Of a key that is in both, the newer row counts."""
+    waiting = next(newer, None)
+    for row in older:
+        while waiting is not None and waiting[0] < row[0]:
+            yield waiting
+            waiting = next(newer, None)
+        if waiting is None or waiting[0] != row[0]:
+            yield row
+    if waiting is not None:
+        yield waiting
+        yield from newer

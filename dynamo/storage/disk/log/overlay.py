@@ -1,0 +1,97 @@
+"""What reads see: LMDB, with the memtables laid over it.
+
+A checkpoint changes only keys that a memtable hides, and that memtable is removed afterwards. A
+read takes the memtables first and looks into LMDB then. So it never sees a checkpoint at work.
+"""
+
+import sys
+from collections.abc import Iterable, Sequence
+
+from dynamo.errors import StorageError
+from dynamo.storage.disk.lmdb_store import LmdbStore
+from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
+from dynamo.storage.engine import Batch, Put, Table
+
+
+class Overlay:
+    """The reads of an `Engine`. Its methods run on the event loop, and raise StorageError.
+
+    Attributes:
+        memtables: the newest first; none while there is no log. The writer's thread replaces them.
+    """
+
+    def __init__(self, store: LmdbStore) -> None:
+        self.memtables: tuple[Memtable, ...] = ()
+        self._store = store
+        # Only of tables that were asked for: to keep a count costs a read for each write.
+        self._counts: dict[Table, int] = {}
+
+    def get(self, table: Table, key: bytes) -> bytes | None:
+        """As `Engine.get`."""
+        for memtable in self.memtables:
+            values = memtable.values[table]
+            if key in values:
+                return values[key]
+        return self._store.get(table, key)
+
+    def scan(
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int | None = None,
+    ) -> list[tuple[bytes, bytes]]:
+        """As `Engine.scan`."""
+        found: list[tuple[bytes, bytes]] = []
+        room = sys.maxsize if bytes_max is None else bytes_max
+        if limit <= 0:
+            return found
+        memtables = self.memtables
+        with self._store.rows(table, start, stop) as stored:
+            rows: Iterable[Row] = stored
+            for memtable in reversed(memtables):
+                if memtable.values[table]:
+                    rows = overlaid(memtable.rows(table, start), rows)
+            for key, value in rows:
+                if stop is not None and key >= stop:
+                    break
+                if value is not None:
+                    found.append((key, value))
+                    room -= len(value)
+                    if len(found) == limit or room < 0:
+                        break
+        return found
+
+    def count(self, table: Table) -> int:
+        """As `Engine.count`. The first call for a table looks up its keys in the memtables."""
+        if table not in self._counts:
+            changes: dict[bytes, bytes | None] = {}
+            memtables = self.memtables
+            for memtable in reversed(memtables):
+                changes |= memtable.values[table]
+            self._counts[table] = self._store.count(table, changes)
+        return self._counts[table]
+
+    def show(self, batches: Sequence[Batch]) -> None:
+        """Let reads see batches that have become durable. Never raises."""
+        if not self.memtables:  # they were written to LMDB
+            self._counts.clear()
+            return
+        if self._counts:
+            try:
+                self._count(batches)
+            except StorageError:  # the next call of `count` reports it
+                self._counts.clear()
+        self.memtables[0].apply(batches)
+
+    def _count(self, batches: Sequence[Batch]) -> None:
+        counts = self._counts
+        exists = {
+            (one.table, one.key): type(one) is Put
+            for batch in batches
+            for one in batch
+            if one.table in counts
+        }
+        for (table, key), is_there in exists.items():
+            counts[table] += is_there - (self.get(table, key) is not None)

@@ -1,0 +1,195 @@
+"""The engine with its log: recovery, checkpoints that lag or fail, and room that runs out."""
+
+import asyncio
+import logging
+import shutil
+import threading
+
+import lmdb
+import pytest
+
+from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError
+from dynamo.storage.disk.lmdb_copy import Snapshot
+from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.lmdb_store import LmdbStore
+from dynamo.storage.disk.log.logged_store import LogLimits
+from dynamo.storage.engine import Delete, Put, Table
+from tests.cluster.harness import eventually
+from tests.unit.storage.engines import committed, files_of_at_most
+
+OBJECTS = Table.OBJECTS
+RESTLESS = LogLimits(bytes_max=2**16, rest_s=3600)  # 15 small frames a generation
+
+
+@pytest.fixture
+def store(tmp_path):
+    (tmp_path / "store").mkdir()
+    return tmp_path / "store"
+
+
+@pytest.fixture
+def steps(monkeypatch):
+    """A semaphore: each transaction of a checkpoint waits for it."""
+    allowed, write = threading.Semaphore(0), LmdbStore.write
+
+    def held_back(*given):
+        if threading.current_thread().name == "checkpoint":
+            assert allowed.acquire(timeout=60)
+        write(*given)
+
+    monkeypatch.setattr(LmdbStore, "write", held_back)
+    return allowed
+
+
+async def write(engine, numbers, size=1):
+    for number in numbers:
+        put = Put(OBJECTS, b"%04d" % number, b"<%d>" % number * size)
+        assert await committed(engine, put) is None
+
+
+async def numbers_in(path):
+    engine = LmdbEngine(path)
+    numbers = [int(key) for key, _ in engine.scan(OBJECTS, b"", None, 10_000)]
+    await engine.close()
+    return numbers
+
+
+# -- recovery ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+async def crashed(store, steps):
+    """What a crash left: 0 to 14 in the older generation, 15 to 19 in the newer, none in LMDB."""
+    engine = LmdbEngine(store, log_limits=RESTLESS)
+    await write(engine, range(20))
+    left = shutil.copytree(store, store.with_name("crashed"))
+    steps.release(1000)
+    await engine.close()
+    return left
+
+
+def damage(path, number):
+    value = b"<%d>" % number
+    (file,) = (file for file in path.glob("log.*") if b"%04d\xc4" % number in file.read_bytes())
+    file.write_bytes(file.read_bytes().replace(value, bytes(len(value))))
+    return file
+
+
+async def test_both_generations_are_recovered_and_a_closed_store_has_no_log(crashed):
+    assert await numbers_in(crashed) == list(range(20))
+    assert list(crashed.glob("log.*")) == []
+    assert await numbers_in(crashed) == list(range(20))
+
+
+@pytest.mark.parametrize("number", [0, 14, 15, 18])
+async def test_a_damaged_log_is_neither_opened_nor_copied(crashed, number):
+    file = damage(crashed, number)
+    for _ in range(2):
+        with pytest.raises(StartupError, match=str(file)):
+            LmdbEngine(crashed)
+    with pytest.raises(StorageError, match=str(file)):
+        Snapshot(crashed, compact=False)
+
+
+@pytest.mark.parametrize("name", ["log.0", "log.1"])
+async def test_a_store_does_not_open_without_its_log(crashed, name):
+    (crashed / name).unlink()
+    with pytest.raises(StartupError, match=name):
+        LmdbEngine(crashed)
+
+
+async def test_a_torn_tail_is_dropped_with_a_warning(crashed, caplog):
+    file = damage(crashed, 19)
+    assert await numbers_in(crashed) == list(range(19))
+    assert [(told.levelno, told.file) for told in caplog.records] == [(logging.WARNING, file)]
+
+
+# -- checkpoints ---------------------------------------------------------------------------------
+
+
+async def test_at_rest_the_log_is_written_to_lmdb(store):
+    engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0.01))
+    await write(engine, [12345])
+    data = store / "data.mdb"
+    await eventually(lambda: b"<12345>" in data.read_bytes(), within_s=10, what="a checkpoint")
+    await engine.close()
+
+
+async def test_the_size_includes_what_only_the_log_has(store):
+    engine = LmdbEngine(store, map_bytes_max=2**30)
+    before = engine.size
+    for _ in range(3):
+        await committed(engine, Put(OBJECTS, b"k", bytes(10**6)))
+    assert engine.size.held_bytes - before.held_bytes == pytest.approx(10**6, rel=0.05)
+    assert before.room_bytes - engine.size.room_bytes == pytest.approx(10**6, rel=0.05)
+    await engine.close()
+
+
+async def test_writers_that_outrun_a_checkpoint_advance_with_each_of_its_steps(store, steps):
+    limits = LogLimits(keys_max=4096, rest_s=3600)
+    engine = LmdbEngine(store, log_limits=limits, queued_bytes_max=200_000)
+    batches = ([Put(OBJECTS, b"%d-%d" % (b, k), b"") for k in range(512)] for b in range(100))
+    for _ in range(8 + 4):  # a generation and a half
+        assert await committed(engine, *next(batches)) is None
+    for step in range(4):
+        waiting = asyncio.ensure_future(committed(engine, *next(batches)))
+        await asyncio.wait([waiting], timeout=0.02)
+        assert engine.count(OBJECTS) == (12 + step) * 512
+        with pytest.raises(Overloaded):
+            engine.commit(next(batches), pytest.fail)
+        steps.release()
+        assert await waiting is None
+    steps.release(1000)
+    await engine.close()
+
+
+async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, monkeypatch):
+    def fail(*_):
+        raise lmdb.Error("mdb_txn_commit: Input/output error")
+
+    engine = LmdbEngine(store, log_limits=RESTLESS)
+    await write(engine, [0])
+    with monkeypatch.context() as patched:
+        patched.setattr(LmdbStore, "write", fail)
+        told = [await committed(engine, Put(OBJECTS, b"%04d" % n, b"")) for n in range(1, 40)]
+    assert await committed(engine) is engine.failure is not None
+    await engine.close()
+    assert await numbers_in(store) == list(range(1 + told.count(None)))
+
+
+# -- room ----------------------------------------------------------------------------------------
+
+
+async def test_a_map_is_filled_to_its_end_and_deletes_make_room_again(store):
+    limits = LogLimits(bytes_max=2**18, keys_max=100)
+    engine = LmdbEngine(store, map_bytes_max=2**23, log_limits=limits)
+    await write(engine, [0])
+    assert list(store.glob("log.*"))
+    stored = 1
+    while await committed(engine, Put(OBJECTS, b"%04d" % stored, bytes(100_000))) is None:
+        stored += 1
+    assert stored > 75
+    for number in range(10):
+        assert await committed(engine, Delete(OBJECTS, b"%04d" % number)) is None
+    await write(engine, [stored], size=25_000)
+    await engine.close()
+    assert await numbers_in(store) == list(range(10, stored + 1))
+
+
+async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
+    engine = LmdbEngine(store)
+    await write(engine, range(10, 50), size=25_000)
+    await engine.close()
+    engine = LmdbEngine(store, log_limits=LogLimits(rest_s=3600))
+    await write(engine, range(50, 60), size=25_000)
+    with files_of_at_most((store / "data.mdb").stat().st_size + 200_000):
+        await engine.close()
+        engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0))
+        assert engine.count(OBJECTS) == 50
+        assert isinstance(await committed(engine, Put(OBJECTS, b"0", b"more")), NoRoom)
+        assert await committed(engine, Put(Table.META, b"fact", b"of a start")) is None
+        for number in range(10, 40):
+            assert await committed(engine, Delete(OBJECTS, b"%04d" % number)) is None
+        await write(engine, [60], size=25_000)
+        await engine.close()
+    assert await numbers_in(store) == list(range(40, 61))
