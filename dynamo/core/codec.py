@@ -22,9 +22,11 @@ size, plus a fixed amount, of memory.
 import struct
 import zlib
 from collections.abc import Callable
-from typing import Final
+from itertools import starmap
+from typing import Annotated, Final
 
 import msgpack
+import msgspec
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Context, Entry, Heads, Siblings
@@ -54,8 +56,14 @@ _CHECKSUM_BYTES = 4
 _BAD_ENTRY = "a clock entry out of order or of bounds: actor {!r}, counter {}, {} live values"
 
 _U32 = struct.Struct(">I")
+_U32_BYTES = _U32.size
 _CLOCK_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQI")
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
+
+# Most states have one actor and one value. All that precedes the value is then one struct.
+_LONE = struct.Struct(f">I{ACTOR_BYTES}sQII")
+_LONE_BYTES = _LONE.size
+_ENTRY_BYTES = _CLOCK_ENTRY.size
 
 # Texts hold header bytes decoded with surrogateescape.
 _TEXT_ERRORS: Final = "surrogateescape"
@@ -64,6 +72,17 @@ _Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool]
 _HEAD_TYPES = (str, str, tuple, tuple, tuple, int, bool)
 # One Packer for all values: creating one costs more than packing a head.
 _pack_head = msgpack.Packer(unicode_errors=_TEXT_ERRORS).pack
+# Most heads have valid UTF-8 and no entries. msgspec decodes and checks these in one call.
+_PlainHead = tuple[
+    str,
+    str,
+    tuple[()],
+    tuple[()],
+    tuple[()],
+    Annotated[int, msgspec.Meta(ge=0, le=_MODIFIED_AT_MS_MAX)],
+    bool,
+]
+_decode_plain_head: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(_PlainHead).decode
 _TRUE = 0xC3  # True in msgpack
 _length_at = _U32.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
@@ -77,6 +96,10 @@ def encode_siblings(state: Siblings) -> bytes:
     """A state as bytes; the same for equal states."""
     if not state.entries:
         return b""
+    if len(state.entries) == 1:
+        [(actor, (counter, live))] = state.entries.items()
+        if len(live) == 1:
+            return _LONE.pack(_ENTRY_BYTES, actor, counter, 1, len(live[0])) + live[0]
     clock: list[bytes] = []
     values: list[bytes] = []
     for actor, (counter, live) in sorted(state.entries.items()):
@@ -95,8 +118,14 @@ def decode_siblings(encoded: bytes) -> Siblings:
     """
     if not encoded:
         return EMPTY
+    value_bytes = len(encoded) - _LONE_BYTES
+    if value_bytes >= 0:
+        clock_bytes, actor, counter, live, size = _LONE.unpack_from(encoded)
+        is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
+        if is_lone and 0 < counter <= _COUNTER_MAX:
+            return Siblings({actor: (counter, (encoded[_LONE_BYTES:],))})
     clock = clock_of(encoded)
-    at = _U32.size + len(clock)
+    at = _U32_BYTES + len(clock)
     entries: dict[Actor, Entry] = {}
     before = b""
     try:
@@ -104,9 +133,12 @@ def decode_siblings(encoded: bytes) -> Siblings:
             if actor <= before or not live <= counter <= _COUNTER_MAX or not counter:
                 raise CodecError(_BAD_ENTRY.format(actor, counter, live))
             before = actor
+            if not live:
+                entries[actor] = (counter, ())
+                continue
             values: list[bytes] = []
             for _ in range(live):
-                start = at + _U32.size
+                start = at + _U32_BYTES
                 at = start + _U32.unpack_from(encoded, at)[0]
                 values.append(encoded[start:at])
             entries[actor] = (counter, tuple(values))
@@ -123,13 +155,14 @@ def clock_of(encoded: bytes | memoryview) -> bytes:
     Raises:
         CodecError: too short to be encoded siblings.
     """
-    if len(encoded) == 0:
+    length = len(encoded)
+    if length > _U32_BYTES:
+        end = _U32_BYTES + _length_at(encoded)[0]
+        if _U32_BYTES < end <= length:
+            clock = encoded[_U32_BYTES:end]
+            return clock if type(clock) is bytes else bytes(clock)
+    elif not length:
         return b""
-    if len(encoded) > _U32.size:
-        (size,) = _U32.unpack_from(encoded)
-        clock = bytes(encoded[_U32.size : _U32.size + size])
-        if 0 < size == len(clock):
-            return clock
     raise CodecError(f"not encoded siblings: {bytes(encoded[:32])!r}")
 
 
@@ -160,13 +193,13 @@ def only_tombstones(encoded: bytes) -> bool:
     """
     end = len(encoded)
     try:
-        at: int = _U32.size + _length_at(encoded)[0]
+        at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
             size, head = _lengths_at(encoded, at)
             # Two lengths of 4 bytes precede the head; its last byte is at 4 + 4 + head - 1.
-            if encoded[at + 7 + head] != _TRUE or not 0 < head <= size - _U32.size:
+            if encoded[at + 7 + head] != _TRUE or not 0 < head <= size - _U32_BYTES:
                 return False
-            at += _U32.size + size
+            at += _U32_BYTES + size
             if at >= end:
                 return at == end
     except (struct.error, IndexError):
@@ -179,9 +212,7 @@ def only_tombstones(encoded: bytes) -> bool:
 def encode_context(context: Context) -> bytes:
     """A context as opaque bytes for a client, which returns them unchanged."""
     version = _HEADS if isinstance(context, Heads) else _WHOLE
-    payload = b"".join(
-        [version, *[_CONTEXT_ENTRY.pack(*entry) for entry in sorted(context.items())]]
-    )
+    payload = version + b"".join(starmap(_CONTEXT_ENTRY.pack, sorted(context.items())))
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -224,14 +255,15 @@ def encode_value(value: Value) -> bytes:
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
     """
-    if max(len(value.meta), len(value.links), len(value.indexes)) > VALUE_ENTRIES_MAX:
+    meta, links, indexes = value.meta, value.links, value.indexes
+    if (meta or links or indexes) and max(map(len, (meta, links, indexes))) > VALUE_ENTRIES_MAX:
         raise BadRequest(f"more than {VALUE_ENTRIES_MAX} metadata entries, links or index entries")
     head: _Head = (
         value.content_type,
         value.content_encoding,
-        value.meta,
-        value.links,
-        value.indexes,
+        meta,
+        links,
+        indexes,
         value.modified_at_ms,
         value.deleted,
     )
@@ -247,13 +279,13 @@ def decode_value(data: bytes) -> Value:
         CodecError: not an encoded value.
     """
     try:
-        body_start = _U32.size + _U32.unpack_from(data)[0]
+        body_start = _U32_BYTES + _U32.unpack_from(data)[0]
     except struct.error as error:
         raise CodecError(f"an encoded value of {len(data)} bytes") from error
     if body_start > len(data):
         raise CodecError(f"the head of an encoded value ends at {body_start} of {len(data)} bytes")
     content_type, content_encoding, meta, links, indexes, modified_at_ms, deleted = _decode_head(
-        data[_U32.size : body_start]
+        data[_U32_BYTES:body_start]
     )
     return Value(
         body=data[body_start:],
@@ -268,6 +300,10 @@ def decode_value(data: bytes) -> Value:
 
 
 def _decode_head(data: bytes) -> _Head:
+    try:
+        return _decode_plain_head(data)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        pass
     try:
         # A head has no maps or extensions; the limits of 0 refuse them before they are built.
         head: _Head = msgpack.unpackb(

@@ -85,8 +85,12 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
     Raises:
         CodecError: a stored value is malformed.
     """
+    if len(state.entries) == 1:
+        [(actor, (counter, live))] = state.entries.items()
+        if len(live) == 1:
+            return [(Dot(actor, counter), decode_value(live[0]))]
     values = [(dot, decode_value(encoded)) for dot, encoded in state.dots()]
-    if conflicts is Conflicts.SIBLINGS or len(values) < 2:
+    if len(values) < 2 or conflicts is Conflicts.SIBLINGS:
         return values
     return [max(values, key=_time_and_dot)]
 

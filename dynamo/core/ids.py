@@ -6,6 +6,7 @@ one contiguous range of a partition.
 """
 
 import re
+from functools import lru_cache
 from typing import NamedTuple, NewType
 
 from dynamo.errors import BadRequest, CodecError
@@ -104,9 +105,15 @@ def encode_key(key: Key) -> bytes:
     Raises:
         BadRequest: a name is empty or too long.
     """
-    if not 0 < len(key.key) <= KEY_BYTES_MAX:
-        raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(key.key)}")
-    return encode_bucket(Bucket(key.bucket_type, key.bucket)) + key.key
+    bucket_type, bucket, name = key
+    if not 0 < len(name) <= KEY_BYTES_MAX:
+        raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
+    return _prefix(bucket_type, bucket) + name
+
+
+@lru_cache(maxsize=1024)
+def _prefix(bucket_type: bytes, bucket: bytes) -> bytes:
+    return encode_bucket(Bucket(bucket_type, bucket))
 
 
 def decode_key(data: bytes) -> Key:

@@ -11,6 +11,7 @@ counts as one depends on the request.
 import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 N_MAX = 64
@@ -38,7 +39,7 @@ class Conflicts(enum.IntEnum):
     """As `LATEST`, and a write gets a later time than every value its coordinator holds. Lossy."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class WriteQuorum:
     """What a write needs before it is acknowledged.
 
@@ -60,13 +61,13 @@ class WriteQuorum:
     node_confirms: int = 0
     sloppy: bool = True
 
-    @property
+    @cached_property
     def needed(self) -> int:
         """Acknowledgements needed from any nodes, at least one."""
         return max(self.w, self.dw, self.node_confirms, 1)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ReadQuorum:
     """What a read needs before it is answered.
 
@@ -88,7 +89,7 @@ class ReadQuorum:
     notfound_ok: bool = True
     sloppy: bool = True
 
-    @property
+    @cached_property
     def needed(self) -> int:
         """Answers needed from any nodes."""
         return max(self.r, self.node_confirms, 1)
@@ -161,9 +162,10 @@ class WriteTally(_Tally):
 
     def stored(self, *, primary: bool, place: str = "") -> None:
         """A node has the write on disk."""
-        self._answered(primary=primary)
+        self._waiting -= 1
         self.acks += 1
         if primary:
+            self._waiting_primary -= 1
             self._acks_primary += 1
 
     def failed(self, *, primary: bool, place: str = "") -> None:

@@ -104,8 +104,7 @@ class RecentCount:
 class Distribution:
     """The distribution of values in the last half to whole minute, and since the start.
 
-    Values are collected in a list and counted in batches. This takes 0.3 us per value, instead of
-    1.2 us one by one.
+    Values are collected in a list and counted in sorted batches, a bucket at a time.
     """
 
     BATCH = 512
@@ -156,7 +155,12 @@ class Distribution:
         # With a clock of whole milliseconds, differences can exceed a bound by a rounding error.
         for place, bound in enumerate(self._bounds):
             self._up_to[place] += bisect_right(values, bound + self._half_unit)
-        self._current.update([_rounded(round(value * self._units)) for value in values])
+        at = 0
+        while at < len(values):
+            low, high = _bucket_of(round(values[at] * self._units))
+            end = bisect_left(values, high / self._units - self._half_unit, at + 1)
+            self._current[low] += end - at
+            at = end
         values.clear()
 
     def buckets(self) -> Buckets:
@@ -194,13 +198,14 @@ class RecentLatency(Distribution):
         super().__init__(clock_s, LATENCY_BUCKETS_S, unit=1e-6)
 
 
-def _rounded(value: int) -> int:
-    """Round a value down to its 8 highest bits, about two decimal digits.
+def _bucket_of(value: int) -> tuple[int, int]:
+    """A value rounded down to its 8 highest bits, about two decimal digits, and the next such one.
 
     There are few such values, so counting them takes little memory.
     """
-    dropped = value.bit_length() - 8
-    return value >> dropped << dropped if dropped > 0 else value
+    dropped = max(value.bit_length() - 8, 0)
+    low = value >> dropped << dropped
+    return low, low + (1 << dropped)
 
 
 class Stats:
@@ -249,10 +254,14 @@ class Stats:
 
     def answered(self, state: Siblings) -> None:
         """Count the siblings of a read, and their size."""
-        sizes = [len(value) for _, values in state.entries.values() for value in values]
-        self._siblings.add(len(sizes))
-        if sizes:
-            self._object_bytes.add(sum(sizes))
+        count = size_bytes = 0
+        for _, values in state.entries.values():
+            for value in values:
+                count += 1
+                size_bytes += len(value)
+        self._siblings.add(count)
+        if count:
+            self._object_bytes.add(size_bytes)
 
     def recent_counts(self) -> dict[str, int]:
         """Requests in the last minute, for `/stats` only, as Prometheus computes rates itself."""
