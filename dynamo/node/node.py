@@ -236,7 +236,6 @@ class Node:
             self.wall_ms,
             partitions=self.cluster.partitions,
             refill=self.stores.refill,
-            check_epoch=lambda request: self._epochs.check(request),
         )
 
     def _make_batch_answers(self) -> BatchAnswers:
@@ -537,13 +536,14 @@ class Node:
     def _on_forward(self, request: ForwardPut, asked: Asked) -> None:
         if not self.serving:
             raise NotReady(f"{self.view.me} has not joined yet")
-        write = self._forwarded(request, asked.deadline_s, asked.respond)
+        write = self._forwarded(request, asked)
         self._tasks.spawn(write, f"write for {asked.node}")
         self.forwarded_at_work += 1
 
-    async def _forwarded(self, request: ForwardPut, deadline_s: float, respond: Respond) -> None:
+    async def _forwarded(self, request: ForwardPut, asked: Asked) -> None:
+        peer, deadline_s, respond = asked
         try:
-            respond(await self.coordinator.writer.forwarded(request, deadline_s))
+            respond(await self.coordinator.forwarded(request, deadline_s, peer))
         except DynamoError as error:
             respond(to_failed(error))
         except Exception:

@@ -150,7 +150,7 @@ class Transfer(Part):
         if state is None:
             asked.respond(DONE)
         else:
-            self._store(ReplicaPut(part.key, state, part.stands_in_for, part.epoch), asked.respond)
+            self._store(ReplicaPut(part.key, state, part.stands_in_for), asked.respond)
 
     # -- reading ---------------------------------------------------------------------------------
 

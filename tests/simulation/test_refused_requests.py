@@ -11,6 +11,7 @@ from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.requests.notable import SAMPLE_EVERY
 from tests.simulation.asking import get, key_of, put
+from tests.simulation.copies import primaries
 from tests.simulation.links import Weather
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options
@@ -31,18 +32,27 @@ def advance(node):
 
 
 @pytest.mark.parametrize("ahead", ["n1", "n2"])
-@pytest.mark.parametrize("after_s", [0, 0.02], ids=["before", "during the commit"])
-def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, after_s):
+@pytest.mark.parametrize("together", [1, 3])
+def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, together):
     async def scenario(world):
         await world.start_all()
-        writing = asyncio.create_task(put(world, "n1", KEY, "x", W3))
-        await asyncio.sleep(after_s)
         epoch = advance(world.node(ahead))
-        await writing
+        await asyncio.gather(*(put(world, "n1", KEY, "x", W3) for _ in range(together)))
         assert {node.ring.epoch for node in world.running()} == {epoch}
-        assert len(await get(world, "n3", KEY, R3)) == 1
+        assert len(await get(world, "n3", KEY, R3)) == together
 
     in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
+
+
+def test_a_read_learns_the_epoch_of_a_replica_that_refuses():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", W3)
+        epoch = advance(world.node("n2"))
+        assert len(await get(world, "n1", KEY, R3)) == 1
+        assert {node.ring.epoch for node in world.running()} == {epoch}
+
+    in_world(1, CALM, scenario)
 
 
 def test_a_refused_write_is_not_sent_again_when_it_may_have_been_forgotten():
@@ -84,6 +94,20 @@ def test_observers_learn_for_whom_slow_and_failed_requests_waited():
         assert [one.node for one in slow.receipt.write.replicas if one.took_ms > 100] == ["n3"]
 
     in_world(1, CALM, scenario)
+
+
+def test_a_slow_forwarded_write_is_told_by_both_nodes():
+    async def scenario(world):
+        await world.start_all()
+        told = []
+        for node in world.running():
+            node.coordinator.on_notable.append(told.append)
+        [outsider] = set(world.names) - set(primaries(world.node("n1"), KEY))
+        await put(world, outsider, KEY, "x", W3)
+        accounts = [(one.receipt.write.forwarded_by, one.receipt.write.acks) for one in told]
+        assert accounts == [(outsider, 3), (outsider, 0)]
+
+    in_world(1, replace(CALM, nodes=4, commit_s=(0.05, 0.05)), scenario)
 
 
 def test_the_sample_has_all_keys_of_a_client_that_goes_round():

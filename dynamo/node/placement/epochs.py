@@ -11,9 +11,6 @@ The asked node compares it with its own:
 
 A placement is used only when it is on disk, so that a restart forgets no refusal. The sender does
 both kinds of catching up on the connection that it dialled, because the other direction may be cut.
-
-A write is checked again when it is on disk. One that was accepted while a placement was being
-stored reaches the disk after it, so a comparison of the new epoch may have missed it.
 """
 
 import asyncio

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 
 from dynamo.core.codec import decode_context, decode_value, encode_context
 from dynamo.core.ids import decode_key
@@ -78,11 +79,16 @@ def received(message: ForwardPut, deadline_s: float, trace: Trace | None) -> Cli
 def _quorum(numbers: list[int]) -> WriteQuorum:
     if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
         raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
-    n, w, pw, dw, node_confirms, sloppy = numbers
+    return _quorum_of(*numbers)
+
+
+@lru_cache(maxsize=64)
+def _quorum_of(n: int, w: int, pw: int, dw: int, node_confirms: int, sloppy: int) -> WriteQuorum:
     return WriteQuorum(n=n, w=w, pw=pw, dw=dw, node_confirms=node_confirms, sloppy=bool(sloppy))
 
 
 def _conflicts(number: int) -> Conflicts:
-    if number not in tuple(Conflicts):
-        raise ProtocolError(f"{number} is not a conflict policy")
-    return Conflicts(number)
+    try:
+        return Conflicts(number)
+    except ValueError as error:
+        raise ProtocolError(f"{number} is not a conflict policy") from error

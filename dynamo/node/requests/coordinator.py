@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
+    decode_value,
     encode_value,
 )
 from dynamo.core.conflicts import is_live
-from dynamo.core.ids import Key, decode_key, encode_key
+from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
@@ -23,7 +24,7 @@ from dynamo.errors import (
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.placement.epochs import Epochs
-from dynamo.node.requests.client_write import ClientWrite
+from dynamo.node.requests.client_write import ClientWrite, received
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.forwarding import Written
 from dynamo.node.requests.hedging.hedged_reads import HedgedRead, Hedging
@@ -35,13 +36,13 @@ from dynamo.node.requests.version_generator import VersionGenerator
 from dynamo.node.requests.whole_contexts import WholeContexts
 from dynamo.node.requests.writer import Writer
 from dynamo.node.stats import Stats
+from dynamo.rpc.messages import ForwardPut, PutDone
 
 
 class Coordinator:
-    """Coordinates the requests that clients send to this node.
+    """Coordinates the requests that clients send to this node, and writes that peers forward.
 
     Attributes:
-        writer: makes writes, also those that peers forward.
         on_notable: called with each request that failed or was slow. Must not raise.
         on_sample: called with a sample of all requests. Must not raise.
     """
@@ -71,7 +72,7 @@ class Coordinator:
         self._wall_ms = wall_ms
         self._sample_gaps = sample_gaps()
         self._until_sample = next(self._sample_gaps)
-        self.writer = Writer(
+        self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
         self.on_notable: list[Callable[[Notable], None]] = []
@@ -197,7 +198,7 @@ class Coordinator:
         stats.puts_at_work += 1
         failure = None
         try:
-            return await self.writer.write(put)
+            return await self._writer.write(put)
         except DynamoError as error:
             stats.counters.writes_unmet += 1
             failure = error
@@ -235,7 +236,7 @@ class Coordinator:
         deadline_s = self._clock_s() + timeout_s
         if context is None:
             try:
-                self.writer.check_reachable(key, write, trace)
+                self._writer.check_reachable(key, write, trace)
             except QuorumError as error:
                 self._stats.counters.writes_unmet += 1
                 self._report(notable(key, "delete", 0.0, error, None))
@@ -250,6 +251,29 @@ class Coordinator:
             key, tombstone, context, write, conflicts, timeout_s=remaining_s, trace=trace
         )
         return True
+
+    async def forwarded(self, request: ForwardPut, deadline_s: float, by: NodeId) -> PutDone:
+        """Coordinate a write that a peer forwarded.
+
+        Raises:
+            CodecError: the peer's request does not decode.
+            PlacementPassed: the key's replicas have changed; nothing was stored.
+            DynamoError: as for `put`.
+        """
+        self._epochs.check(request)  # again, as this task began after the request had arrived
+        put = received(request, deadline_s, Trace(self._stopwatch_s) if request.trace else None)
+        began_s, failure = self._stopwatch_s(), None
+        try:
+            return await self._writer.forwarded(put)
+        except DynamoError as error:
+            failure = error
+            raise
+        finally:
+            took_s = self._stopwatch_s() - began_s
+            if (failure or took_s >= SLOW_S) and put.account and self.on_notable:
+                kind: Kind = "delete" if decode_value(put.value).deleted else "put"
+                self._report(notable(decode_key(put.key), kind, took_s, failure, put.account, by))
+            del failure
 
     async def _read_back(self, put: ClientWrite) -> Siblings:
         """Read the key from so many replicas that at least one of them has the write."""

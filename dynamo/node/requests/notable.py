@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import cycle
 from typing import Literal, NamedTuple
 
-from dynamo.core.ids import Key
+from dynamo.core.ids import Key, NodeId
 from dynamo.core.receipts import Account, Receipt
 from dynamo.errors import DynamoError
 
@@ -27,7 +27,8 @@ class Notable(NamedTuple):
 
     Attributes:
         kind: the read before a delete or a conditional write is a request of its own.
-        receipt: as far as known at the answer; of a forwarded write only its coordinator.
+        receipt: as far as known at the answer. A forwarded write is told by both nodes, and only
+            its coordinator knows the replicas.
     """
 
     key: Key
@@ -43,12 +44,15 @@ def notable(
     duration_s: float,
     error: DynamoError | None,
     account: Callable[[], Account] | None,
+    forwarded_by: NodeId | None = None,
 ) -> Notable:
     """The report of a request; `account` is None if no node was asked."""
     receipt = Receipt()
     if account is not None:
         took_ms = round(duration_s * 1000, 3)
         known = replace(account(), took_ms=took_ms, met_ms=None if error else took_ms)
+        if forwarded_by is not None:
+            known = replace(known, forwarded_by=forwarded_by)
         receipt = Receipt(read=known) if kind == "get" else Receipt(write=known)
     return Notable(key, kind, duration_s, error, receipt)
 

@@ -26,7 +26,6 @@ from dynamo.rpc.messages import (
     ListKeys,
     ReplicaGet,
     ReplicaPut,
-    Request,
 )
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
@@ -53,9 +52,7 @@ class Replica(Part):
         *,
         partitions: int,
         refill: Refill | None = None,
-        check_epoch: Callable[[Request], None] = lambda _: None,
     ) -> None:
-        self._check_epoch = check_epoch
         self._objects = objects
         self._hints = hints
         self._counters = counters
@@ -90,7 +87,7 @@ class Replica(Part):
         """
 
         def stored(error: DynamoError | None) -> None:
-            respond(self.outcome(error or self.refusal(request)))
+            respond(self.outcome(error))
 
         if not self._takes_writes:
             raise NotReady("this node is leaving the cluster")
@@ -100,15 +97,6 @@ class Replica(Part):
             self._hints.merge(primary, request.key, request.state, self._wall_ms(), stored)
         else:
             self._objects.merge(request.key, request.state, stored)
-
-    def refusal(self, request: Request) -> DynamoError | None:
-        """Why a write that is on disk now must not count: the key's replicas have changed."""
-        try:
-            self._check_epoch(request)
-        except DynamoError as error:
-            error.definite = False
-            return error
-        return None
 
     def check_room(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is room for a hint now.

@@ -24,7 +24,7 @@ from dynamo.errors import (
 )
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.placement.epochs import Epochs
-from dynamo.node.requests.client_write import ClientWrite, received
+from dynamo.node.requests.client_write import ClientWrite
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.replica import Replica
@@ -32,7 +32,7 @@ from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.version_generator import VersionGenerator
 from dynamo.node.requests.whole_contexts import WholeContexts
 from dynamo.node.requests.writes import Write, too_few_nodes
-from dynamo.rpc.messages import ForwardPut, PutDone, ReplicaPut
+from dynamo.rpc.messages import PutDone
 
 
 class Writer:
@@ -94,17 +94,13 @@ class Writer:
                 trace.begin_write(self._view.me)
             raise too_few_nodes(tally)
 
-    async def forwarded(self, request: ForwardPut, deadline_s: float) -> PutDone:
+    async def forwarded(self, put: ClientWrite) -> PutDone:
         """Coordinate a write that a peer forwarded.
 
         Raises:
-            CodecError: the peer's request does not decode.
-            PlacementPassed: this node is no primary any more; nothing was stored.
             DynamoError: as for `Coordinator.put`.
         """
-        self._epochs.check(request)  # again, as this task began after the request had arrived
-        trace = Trace(self._env.stopwatch_s) if request.trace else None
-        put = received(request, deadline_s, trace)
+        trace, deadline_s = put.trace, put.deadline_s
         try:
             done = await self._coordinate(put, self._route_of(put))
         except DynamoError as error:
@@ -205,8 +201,6 @@ class Writer:
         me = self._view.me
 
         def stored(error: DynamoError | None) -> None:
-            if error is None and route.epoch != self._view.ring.epoch:
-                error = self._replica.refusal(ReplicaPut(put.key, b"", "", route.epoch))
             write.on_reply(me, self._replica.outcome(error))
 
         state = self._versions.from_own_copy(put, stored) if route.is_coordinator(me) else None

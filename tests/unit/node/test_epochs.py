@@ -1,5 +1,6 @@
 """How the side of a request that is behind learns the placement."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 from dynamo.core.buckets.property_book import PropertyBook
@@ -15,7 +16,7 @@ from tests.unit.node.asking import ask
 from tests.unit.node.replicas import N1, N2, N3, Replicas
 
 AHEAD, PASSED = to_failed(PlacementAhead("")), to_failed(PlacementPassed(""))
-NOW, NEXT = (first({N1: Seat()}, [(N1,)], epoch=epoch).to_fact() for epoch in (5, 6))
+NOW, NEXT = (replace(first({N1: Seat()}, [(N1,)]), epoch=epoch).to_fact() for epoch in (5, 6))
 REQUEST = ReplicaPut(b"key", b"", "", 5)
 
 

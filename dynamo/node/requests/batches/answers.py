@@ -10,7 +10,6 @@ from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.requests.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.transfer import LARGE_BYTES
-from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import CopiesHeld, Failed, PutsFailed, ReplicaGets, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
 
@@ -77,11 +76,7 @@ class BatchAnswers(Part):
                 failed.texts.append(why.text)
                 failed.definite.append(why.definite)
             awaited -= 1
-            if awaited:
-                return
-            if refusal := self._replica.refusal(request):
-                respond(to_failed(refusal))
-            else:
+            if not awaited:
                 respond(failed if failed.positions else DONE)
 
         self._counters.vnode_puts += awaited

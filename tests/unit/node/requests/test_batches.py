@@ -8,8 +8,7 @@ import pytest
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.siblings import EMPTY
-from dynamo.errors import BadRequest, CodecError, PeerLost, PlacementPassed
-from dynamo.node.calls import is_passed
+from dynamo.errors import BadRequest, CodecError, PeerLost
 from dynamo.node.requests.batches.answers import KEYS_MAX, BatchAnswers
 from dynamo.node.requests.batches.puts import PutBatches
 from dynamo.node.requests.replica import Replica
@@ -25,9 +24,9 @@ A, B, C = (encode_key(Key(b"default", b"b", name)) for name in (b"a", b"b", b"c"
 STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 
 
-def answering(**options):
+def answering():
     objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
-    replica = Replica(objects, None, Counters(), lambda: 0, partitions=1, **options)
+    replica = Replica(objects, None, Counters(), lambda: 0, partitions=1)
     return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
 
 
@@ -77,13 +76,6 @@ async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
     answers = answering()
     await stored(answers, ReplicaPuts([A, B], [STATE] * 2, 1))
     assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == ([STATE, b"", b""], [1])
-
-
-async def test_a_batch_is_refused_if_its_epoch_has_passed_when_it_is_on_disk():
-    def refuse(request):
-        raise PlacementPassed
-
-    assert is_passed(await stored(answering(check_epoch=refuse), ReplicaPuts([A], [STATE], 1)))
 
 
 @pytest.mark.parametrize("reply", [PutsFailed([2], [0], [""], [True]), PutsFailed([0], [], [], [])])
