@@ -13,11 +13,17 @@ from dynamo.bench.schedule import TICK_S, OpenLoop
 DIAL_S = 1.0
 """The time limit for connecting; then the connection tries another node."""
 
+DIALS_MAX = 256
+"""Dials of one node at once. Thousands would overflow its backlog, and time out together."""
+
 CLOSE_S = 1.0
 """The time limit for closing a connection, which normally takes one tick of the event loop."""
 
 SWEEP_S = 0.05
-"""The interval of checks for overdue requests. A check costs as much CPU as a few requests."""
+"""The interval of checks for overdue requests."""
+
+SWEPT_PER_S_MAX = 10_000
+"""Connections checked in a second, which takes 1 % of a core. More make the interval longer."""
 
 
 class Load:
@@ -29,6 +35,8 @@ class Load:
         self._phases = phases
         self._phase = phases[0]  # for what all have in common
         self._kind = kind
+        self._dials = [asyncio.Semaphore(DIALS_MAX) for _ in plan.nodes]
+        self.sweep_s = max(SWEEP_S, plan.connections / SWEPT_PER_S_MAX)
         self._requests = [Requests(plan, node) for node in plan.nodes]
         self._up: dict[Connection, tuple[Route, int]] = {}
 
@@ -74,7 +82,7 @@ class Load:
     async def _dial(self, node: int, phase: Phase) -> Connection | None:
         address = self._plan.nodes[node]
         try:
-            async with asyncio.timeout(min(DIAL_S, self._plan.timeout_s)):
+            async with self._dials[node], asyncio.timeout(min(DIAL_S, self._plan.timeout_s)):
                 _, connection = await asyncio.get_running_loop().create_connection(
                     lambda: self._kind(phase, self._requests[node]),
                     address.host,
@@ -97,7 +105,7 @@ class Load:
                 elif connection.leave and sent_s is None:
                     connection.close()
             self._phase.tally.fold()
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(self.sweep_s)
 
     async def _send_due(self) -> None:
         """In an open loop, send due requests on idle connections."""

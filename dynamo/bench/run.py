@@ -9,7 +9,7 @@ from random import Random
 from dynamo.bench.cluster import NodeProcesses, find_processes, keys_by_primary, set_n_val
 from dynamo.bench.connection import Connection, ContextConnection, Phase, PreloadConnection
 from dynamo.bench.cpu import cpu_s, rss_bytes
-from dynamo.bench.load import SWEEP_S, Load
+from dynamo.bench.load import Load
 from dynamo.bench.plan import Plan
 from dynamo.bench.requests import key_names
 from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, Mix, OpenLoop
@@ -126,7 +126,7 @@ async def _measure(
         carrying = group.create_task(load.run())
         cpu = group.create_task(_cpu_between(start_s, end_s, env, processes))
         # Wait for the last answers, but not longer than their timeout.
-        last_s = end_s + plan.timeout_s + 2 * SWEEP_S
+        last_s = end_s + plan.timeout_s + 2 * load.sweep_s
         while env.now_s() < end_s or (load.busy and env.now_s() < last_s):
             await asyncio.sleep(_PROGRESS_S)
             for pid in processes.pids:

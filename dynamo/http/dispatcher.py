@@ -209,8 +209,10 @@ class Dispatcher:
         if now_s != self._date_s:
             self._date_s = now_s
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
-        known = None if request is None else request.derived[known_epoch]
-        if request is not None and known is not None and known < (epoch := self._node.ring.epoch):
+        if request is None:
+            return self._date_lines
+        known = request.derived[known_epoch]
+        if known is not None and known < (epoch := self._node.ring.epoch):
             return self._date_lines + epoch_line(epoch, request.raw_path)
         return self._date_lines
 

@@ -4,33 +4,25 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
 
-class ArrivingBody:
+
+class ArrivingBody(msgspec.Struct, eq=False):
     """A `request.Body` that the parser fills.
 
     Attributes:
+        on_wanted: called when the handler has read all that has arrived, and needs more.
         unread_bytes: arrived, and not read by the handler yet.
         expects_continue: the client sends it only when it is told to.
     """
 
-    __slots__ = (
-        "_is_broken",
-        "_is_whole",
-        "_on_wanted",
-        "_pieces",
-        "_waiter",
-        "expects_continue",
-        "unread_bytes",
-    )
-
-    def __init__(self, on_wanted: Callable[[], None], expects_continue: bool) -> None:
-        """`on_wanted` is called when the handler has read all that has arrived, and needs more."""
-        self.unread_bytes = 0
-        self.expects_continue = expects_continue
-        self._on_wanted = on_wanted
-        self._pieces: list[bytes] = []
-        self._is_whole = self._is_broken = False
-        self._waiter: asyncio.Future[None] | None = None
+    on_wanted: Callable[[], None]
+    expects_continue: bool
+    unread_bytes: int = 0
+    _pieces: list[bytes] = msgspec.field(default_factory=list)
+    _is_whole: bool = False
+    _is_broken: bool = False
+    _waiter: asyncio.Future[None] | None = None
 
     def add(self, piece: bytes) -> None:
         """More has arrived."""
@@ -39,9 +31,15 @@ class ArrivingBody:
         if self._waiter is not None:
             self._wake(self._waiter)
 
-    def end(self, *, is_whole: bool) -> None:
-        """No more will arrive."""
-        self._is_whole, self._is_broken = is_whole, not is_whole
+    def end(self) -> None:
+        """All has arrived."""
+        self._is_whole = True
+        if self._waiter is not None:
+            self._wake(self._waiter)
+
+    def fail(self) -> None:
+        """The rest cannot be parsed."""
+        self._is_broken = True
         if self._waiter is not None:
             self._wake(self._waiter)
 
@@ -64,10 +62,10 @@ class ArrivingBody:
             if self._is_broken:
                 raise ConnectionAbortedError("the rest of the body cannot be parsed")
             waiter = self._waiter = asyncio.get_running_loop().create_future()
-            self._on_wanted()
+            self.on_wanted()
             await waiter
         return self.read_nowait()
 
 
 NO_BODY: Final = ArrivingBody(lambda: None, expects_continue=False)
-NO_BODY.end(is_whole=True)
+NO_BODY.end()

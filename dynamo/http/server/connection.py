@@ -178,9 +178,9 @@ class Connection(asyncio.Protocol):
         """The header lines that end an answer's head. Decides whether the connection goes on."""
         lines = self._dispatcher.common_lines(request)
         reader = self._reader
-        if not request.content.is_eof():
+        if reader.arriving is not None and request.content is reader.arriving:
             # Nobody knows where the next request begins if the body is broken or held back.
-            closes = closes or reader.arriving is None or reader.arriving.expects_continue
+            closes = closes or reader.error is not None or reader.arriving.expects_continue
         if self._clients.is_draining and not reader.requests and not reader.unparsed:
             closes = True
         if closes or not request.keeps_alive:
@@ -194,10 +194,8 @@ class Connection(asyncio.Protocol):
             self._clients.heads.release(request.large_head_bytes)
         if self._is_ending:
             self._end()
-        elif request.content.is_eof():
+        elif request.content is not self._reader.arriving:
             self._deadline_s = self._loop.time() + IDLE_S_MAX
-        elif self._reader.arriving is None:  # the body broke while the answer was sent
-            self._end()
         else:
             self._unwanted = self._reader.arriving
             self._close_in(UNREAD_S_MAX)

@@ -55,6 +55,7 @@ class Fields(msgspec.Struct, frozen=True):
     has_body: bool
     has_host: bool
     expects_continue: bool
+    names_connection: bool
 
 
 def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
@@ -75,7 +76,15 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     # The parser allows more leading zeros than `int` does.
     length = None if announced is None else int(announced.lstrip("0") or 0)
     has_body = base.has_body or bool(length)
-    return Fields(headers, base.derived, length, has_body, base.has_host, base.expects_continue)
+    return Fields(
+        headers,
+        base.derived,
+        length,
+        has_body,
+        base.has_host,
+        base.expects_continue,
+        base.names_connection,
+    )
 
 
 @lru_cache(maxsize=128)
@@ -93,6 +102,7 @@ def _steady_fields(lines: tuple[Line, ...]) -> Fields:
         has_body="Transfer-Encoding" in headers,
         has_host="Host" in headers,
         expects_continue=headers.get("Expect", "").lower() == "100-continue",
+        names_connection="Connection" in headers or "Proxy-Connection" in headers,
     )
 
 

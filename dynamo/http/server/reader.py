@@ -39,7 +39,7 @@ class RequestReader:
 
     Attributes:
         requests: those with a whole head, in order. The connection takes them from here.
-        arriving: the body of the newest request, while it is not whole.
+        arriving: the body of the newest request, unless it is whole. With `error` it never is.
         unparsed: bytes that have to wait; `feed` goes on with them.
         error: why nothing behind `requests` can be read.
     """
@@ -87,7 +87,7 @@ class RequestReader:
                 if self.arriving.unread_bytes >= BODY_AHEAD_BYTES:
                     break
                 size = max(size, self._body_left_bytes)
-            piece = data[at : at + size]
+            piece = data[at : at + size] if at or end > size else data
             self._head_bytes += len(piece)
             try:
                 try:
@@ -100,25 +100,25 @@ class RequestReader:
             except (httptools.HttpParserError, RequestError) as error:
                 self._fail(_reason(error))
             at += size
-        self.unparsed = b"" if self._parser is None else data[at:]
+        self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
     def close(self) -> None:
         """Drop all that was not taken, and ignore further input."""
         self._stop_parsing()
+        self.arriving = None
         while self.requests:
             self._heads.release(self.requests.pop().large_head_bytes)
 
     def _stop_parsing(self) -> None:
         self._parser = None
         self._on_wanted = _nothing  # breaks the reference cycle with the connection
-        self.arriving = None
         self.unparsed = self._target = b""
         self._drop_lines()
 
     def _fail(self, error: RequestError) -> None:
         self.error = error
         if self.arriving is not None:
-            self.arriving.end(is_whole=False)
+            self.arriving.fail()
             if self.requests:  # no handler has its request yet
                 self._heads.release(self.requests.pop().large_head_bytes)
         self._stop_parsing()
@@ -170,7 +170,10 @@ class RequestReader:
         target = self._target.decode("utf-8", "surrogateescape")
         if target[0] != "/":
             check_url(target)
-        is_http_1_0 = parser.get_http_version() < "1.1"
+        keeps_alive = parser.should_keep_alive()
+        # Asking for the version is slow, and only HTTP/1.1 keeps a connection unasked.
+        may_be_old = fields.names_connection or not keeps_alive
+        is_http_1_0 = may_be_old and parser.get_http_version() < "1.1"
         if not fields.has_host and not is_http_1_0:
             raise Unreadable("not a request: it has no Host")
         body = NO_BODY
@@ -188,7 +191,7 @@ class RequestReader:
                 fields.derived,
                 body,
                 fields.content_length,
-                parser.should_keep_alive(),
+                keeps_alive,
                 is_http_1_0,
                 self._held_bytes,
             )
@@ -205,7 +208,7 @@ class RequestReader:
 
     def on_message_complete(self) -> None:
         if self.arriving is not None and not self._skipped_framing:
-            self.arriving.end(is_whole=True)
+            self.arriving.end()
             self.arriving = None
             if self._lines or self._held_bytes:  # trailers
                 self._drop_lines()

@@ -69,8 +69,8 @@ class Sender:
         if len(body) > _COPIED_BYTES_MAX:
             self._write(encoded)
             self._write(body)
-        else:
-            self._write(encoded + body)
+        elif not self._transport.is_closing():
+            self._transport.write(encoded + body)
 
     async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
         """Send an answer of unknown length. If it is not `chunked`, the connection must end."""

@@ -1,16 +1,13 @@
 """The HTTP server of a node: listens, and gives each client a `Connection`."""
 
-import asyncio
-import os
-import socket
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
 
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import StartupError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
+from dynamo.http.server.listener import Listener
 from dynamo.node.node import Node
 from dynamo.open_files import CLIENTS_MOST, Share
 
@@ -34,7 +31,7 @@ class HttpServer:
         self._clients = clients
         self.dispatcher = Dispatcher(node, self._own_figures())
         self.connections = Clients(clients.connections_max)
-        self._listener: asyncio.Server | None = None
+        self._listener = Listener(self._connection, clients.backlog)
 
     def _own_figures(self) -> tuple[Figure, ...]:
         return (
@@ -68,9 +65,7 @@ class HttpServer:
         """
         address = self._address
         try:
-            self._listener = await asyncio.get_running_loop().create_server(
-                self._connection, address.host, address.port, backlog=self._clients.backlog
-            )
+            await self._listener.open(address)
         except OSError as error:
             reason = error.strerror or error
             raise StartupError(f"cannot listen on {address} for HTTP: {reason}") from error
@@ -79,7 +74,6 @@ class HttpServer:
     @property
     def port(self) -> int:
         """The port that is listened on."""
-        assert self._listener is not None, "not started"
         port: int = self._listener.sockets[0].getsockname()[1]
         return port
 
@@ -88,33 +82,6 @@ class HttpServer:
 
     async def stop(self) -> None:
         """Take no more connections, answer what was asked on those that are open, and end them."""
-        listener, self._listener = self._listener, None
-        if listener is not None:
-            loop = asyncio.get_running_loop()
-            late = _close(listener, self._clients.backlog)
-            adopting = [loop.connect_accepted_socket(self._connection, client) for client in late]
-            await asyncio.gather(*adopting, return_exceptions=True)
-            await asyncio.sleep(0)  # connections accepted in this turn are made in the next
+        await self._listener.close()
         await self.connections.drain()
         self.dispatcher.stop()
-
-
-def _close(listener: asyncio.Server, backlog: int) -> list[socket.socket]:
-    """Stop listening. Returns the connections that were waiting to be accepted.
-
-    The system would reset them, and their clients may have sent a request already.
-    """
-    waiting: list[socket.socket] = []
-    with ExitStack() as duplicates:
-        ports = []
-        with suppress(OSError):  # no file is left
-            for port in listener.sockets:
-                duplicate = socket.socket(fileno=os.dup(port.fileno()))
-                ports.append(duplicates.enter_context(duplicate))
-        listener.close()
-        for duplicate in ports:
-            duplicate.setblocking(False)
-            with suppress(OSError):  # none waits any more
-                while len(waiting) <= backlog:
-                    waiting.append(duplicate.accept()[0])
-    return waiting
