@@ -144,7 +144,8 @@ class Connection(asyncio.Protocol):
         self._began_s = began_s
         self.sent_s = now_s
         assert self._transport is not None
-        self._transport.write(request)
+        if not self._transport.is_closing():  # else `connection_lost` follows, and counts it
+            self._transport.write(request)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
         self._next(now_s)

@@ -48,6 +48,9 @@ class Wire:
     def write(self, data: bytes) -> None:
         self.written.append(data)
 
+    def is_closing(self) -> bool:
+        return self.aborted
+
     def abort(self) -> None:
         self.aborted = True
 
@@ -231,3 +234,12 @@ async def test_a_write_whose_read_failed_is_not_made() -> None:
     made = rig(WRITE_0, READ_1, kind=ContextConnection)
     made.connection.data_received(FAILED)
     assert made.wire.written[1:] == [REQUESTS.read(b"k1")]
+
+
+def test_nothing_is_written_to_a_connection_that_has_just_ended() -> None:
+    pace = OpenLoop(rate=1.0, start_s=20.0, end_s=30.0)
+    rig = Rig(Script(Choice(True, 0)), Connection, pace)
+    rig.wire.abort()
+    rig.connection.begin(20.0, 20.0)
+    rig.connection.connection_lost(None)
+    assert (rig.wire.written, rig.work.failures) == ([], [Choice(True, 0)])
