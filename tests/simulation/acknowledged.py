@@ -36,12 +36,13 @@ def check_copies(
         return ""  # It died with its last word, and whom it took for primaries is gone with it.
     if not keeps_all and history.replaceable(key, write.value):
         return ""
-    wanted = primaries(asked, key_of(key), quorum.n)
+    # The coordinator may have known another placement than the node that was asked.
+    wanted = {name for one in world.running() for name in primaries(one, key_of(key), quorum.n)}
     at_primaries, elsewhere = 0, 0
     states = held(world, key_of(key))
-    for name in world.names:
+    for name, machine in world.machines.items():
         copy, hints = states.get(name, (None, {}))
-        excused = name not in states or world.machines[name].lost_s >= write.began_s
+        excused = (name not in states and not machine.is_retired) or machine.lost_s >= write.began_s
         if name in wanted and (excused or _has(history, copy, write)):
             at_primaries += 1
         elif excused or any(_has(history, h, write) for h in hints.values()):
@@ -70,8 +71,8 @@ def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId)
     It is where it is a primary of the key, or can reach none.
     """
     key, asked = key_of(name), world.node(node)
-    slots = asked.view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy).slots
-    takers = [slot.node for slot in slots if slot.stands_in_for is None]
+    route = asked.view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
+    takers = [slot.node for slot in route.slots if route.is_coordinator(slot.node)]
     if takers and node not in takers:
         return frozenset()
     copy, hints = held(world, key)[node]

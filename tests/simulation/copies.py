@@ -46,6 +46,17 @@ def unsettled(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     return found
 
 
+def misplaced(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
+    """Copies on nodes that are no primaries of their keys."""
+    node = next(world.running())
+    return [
+        f"{name} holds {key.key.decode()}"
+        for key in keys
+        for name, (copy, _) in held(world, key).items()
+        if copy and name not in primaries(node, key, n)
+    ]
+
+
 def tombstones(world: World, keys: Iterable[Key]) -> list[str]:
     """The keys that are deleted and not forgotten yet."""
     return [

@@ -44,12 +44,20 @@ class History:
         copies_may_go: a machine may lose what it holds, so some of what follows is not promised.
     """
 
-    def __init__(self, clock_s: Callable[[], float], *, copies_may_go: bool = False) -> None:
+    def __init__(
+        self,
+        clock_s: Callable[[], float],
+        *,
+        copies_may_go: bool = False,
+        only_by_death: bool = False,
+    ) -> None:
         self.reads: list[Read] = []
         self.violations: list[Violation] = []
         self.siblings = 0
         self.refusals: Counter[str] = Counter()
         self.copies_may_go = copies_may_go
+        # A dead machine gives no wrong answers, so reads still see what another one had too.
+        self._w_min = 1 if not copies_may_go else 2 if only_by_death else math.inf
         self._clock_s = clock_s
         self._writes: list[Write] = []
         self._quorums: list[WriteQuorum | None] = []
@@ -130,12 +138,12 @@ class History:
         Strict quorums of which any two share a node: what one acknowledged, the next one sees.
         With `notfound_ok` off a read may end at the first replica that lacks the key, as Riak's do.
         """
-        if self.copies_may_go or quorum.sloppy or not quorum.notfound_ok:
+        if quorum.sloppy or not quorum.notfound_ok:
             return NOTHING_DUE
         seen = [
             strict
             for needed, strict in self._strict.get(key, {}).items()
-            if needed + quorum.needed > quorum.n
+            if needed + quorum.needed > quorum.n and needed >= self._w_min
         ]
         return Due(
             there=frozenset[str]().union(*(strict.there for strict in seen)),

@@ -101,6 +101,17 @@ class Nemesis:
             for number in range(self._troubles.at_once):
                 group.create_task(self._one_after_the_other(number, until_s))
 
+    async def strike(self, name: NodeId, rng: random.Random) -> None:
+        """Kill, freeze or cut off one running node for a while."""
+        machine, lasts_s = self._world.machines[name], rng.expovariate(1.0) * 2
+        match rng.choice(["kill", "kill", "freeze", "isolate"]):
+            case "kill":
+                await self._kill(rng, lasts_s, machine)
+            case "freeze":
+                await self._freeze(rng, lasts_s, machine)
+            case _:
+                await self._cut(self._between([name], []), rng, lasts_s)
+
     async def _supervise(self, until_s: float) -> None:
         while self._world.loop.time() < until_s:
             await asyncio.sleep(SUPERVISED_S)
@@ -219,9 +230,11 @@ class Nemesis:
 
     # -- machines ----------------------------------------------------------------------------------
 
-    async def _kill(self, rng: random.Random, lasts_s: float) -> bool:
+    async def _kill(
+        self, rng: random.Random, lasts_s: float, machine: Machine | None = None
+    ) -> bool:
         """A process is killed, or its machine loses power; then it starts again."""
-        machine = self._running(rng)
+        machine = machine or self._running(rng)
         if machine is None:
             return False
         self._world.crash(machine.name, silent=rng.random() < 0.5)
@@ -240,9 +253,11 @@ class Nemesis:
         await asyncio.gather(*(self._start(machine) for machine in machines))
         return bool(machines)
 
-    async def _freeze(self, rng: random.Random, lasts_s: float) -> bool:
+    async def _freeze(
+        self, rng: random.Random, lasts_s: float, machine: Machine | None = None
+    ) -> bool:
         """A process stands still."""
-        machine = self._running(rng)
+        machine = machine or self._running(rng)
         if machine is None or machine.frozen:
             return False
         process = machine.process

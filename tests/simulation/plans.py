@@ -12,7 +12,7 @@ value stay there.
 
 import random
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, NodeConfig
@@ -21,6 +21,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.links import Weather
 from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.operators import Changes
+from tests.simulation.reshaping import CHANGES, DEATHS, Reshapes
 from tests.simulation.workload import CHANGING, Mix
 from tests.simulation.world import Options
 
@@ -59,6 +60,7 @@ class Plan:
         changes: what operators do.
         troubles: what goes wrong.
         trouble_s: how long clients and troubles go on.
+        reshapes: what is done to the members.
     """
 
     options: Options
@@ -67,6 +69,7 @@ class Plan:
     changes: Changes
     troubles: Troubles
     trouble_s: float
+    reshapes: Reshapes = field(default_factory=Reshapes)
 
     @property
     def has_losses(self) -> bool:
@@ -75,7 +78,26 @@ class Plan:
 
 
 def draw(seed: int) -> Plan:
-    """What a seed stands for."""
+    """What a seed stands for. In most worlds the members change."""
+    plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
+    if rng.random() < 0.35:
+        return plan
+    kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]
+    troubles = plan.troubles
+    # A disk that goes back forgets votes and refusals, which no agreement survives.
+    faults = ["wipe" if kind == "tail" else kind for kind in troubles.kinds]
+    if plan.has_losses and rng.random() < 0.7:
+        kinds += rng.sample(DEATHS, rng.randint(1, 2))
+        if rng.random() < 0.6:
+            faults = [kind for kind in faults if kind not in LOSSES]
+    if rng.random() < 0.5:  # amid constant trouble few moves would get far
+        troubles = replace(troubles, at_once=1, pause_s=3 * troubles.pause_s)
+    reshapes = Reshapes(kinds=kinds, pause_s=rng.uniform(1.0, 4.0), aimed=rng.choice([0.3, 0.8]))
+    return replace(plan, troubles=replace(troubles, kinds=faults), reshapes=reshapes)
+
+
+def draw_steady(seed: int) -> Plan:
+    """The same with members that stay as they are."""
     rng = random.Random(f"{seed}/swarm")
     nodes = rng.choice([3, 3, 4, 5, 5, 6, 7, 8, 9])
     n = min(nodes, rng.choice([1, 2, 3, 3, 3, 3, 4, 5]))

@@ -16,7 +16,13 @@ from tests.simulation.asking import get, key_of, put, seen_in
 from tests.simulation.copies import held, primaries
 from tests.simulation.links import Cut
 from tests.simulation.nemesis import Troubles
-from tests.simulation.plans import POLICIES, SIBLINGS_BYTES_MAX, Plan, draw, with_small_limits
+from tests.simulation.plans import (
+    POLICIES,
+    SIBLINGS_BYTES_MAX,
+    Plan,
+    draw_steady,
+    with_small_limits,
+)
 from tests.simulation.scenario import in_world
 from tests.simulation.test_long_histories import left_after_a_write_where_much_was_missed
 from tests.simulation.trial import follow
@@ -34,7 +40,7 @@ def check_found(bug: Bug, rule: str, change: Change) -> None:
     """With the bug some world breaks the rule; without it the same world breaks none."""
     broken: set[str] = set()
     for seed in range(SEEDS_MAX):
-        plan = change(draw(seed))
+        plan = change(draw_steady(seed))
         with bug():
             broken = rules(seed, plan)
         if rule in broken:
@@ -200,7 +206,7 @@ def test_overwrites_that_pile_up_in_an_outage_are_found_beside_each_other() -> N
 
 
 def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None:
-    plan = with_troubles(with_quorums(draw(0), 1, sloppy=False), "split", "isolate")
+    plan = with_troubles(with_quorums(draw_steady(0), 1, sloppy=False), "split", "isolate")
     plan = replace(plan, options=with_small_limits(plan.options, ["bytes"]))
     mix = replace(plan.mix, blind=0.5, sizes_bytes=(SIBLINGS_BYTES_MAX - 1000,))
     plan = replace(plan, mix=mix)

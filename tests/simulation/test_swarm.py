@@ -9,6 +9,7 @@ import pytest
 
 from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.plans import draw
+from tests.simulation.reshaping import DEATHS
 from tests.simulation.swarm import Campaign
 from tests.simulation.trial import run
 
@@ -97,4 +98,6 @@ def test_what_a_seed_draws_can_be_had() -> None:
 
 def test_data_is_lost_only_on_the_one_machine_that_may_lose_it() -> None:
     for plan in map(draw, range(1000)):
-        assert plan.has_losses == bool(set(LOSSES) & set(plan.troubles.kinds))
+        assert plan.has_losses == bool(
+            {*LOSSES, *DEATHS} & {*plan.troubles.kinds, *plan.reshapes.kinds}
+        )

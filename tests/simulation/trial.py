@@ -23,6 +23,7 @@ from tests.simulation.asking import get, key_of, seen_in, shown_in
 from tests.simulation.checks import Outcome, Violation, check
 from tests.simulation.copies import (
     held,
+    misplaced,
     primaries,
     tombstones,
     unsettled,
@@ -34,6 +35,7 @@ from tests.simulation.nemesis import DISKS, LOSSES, Nemesis
 from tests.simulation.newest import check_newest
 from tests.simulation.operators import Operators
 from tests.simulation.plans import QUEUED_BYTES_MAX, Plan, draw
+from tests.simulation.reshaping import Reshaper, left_behind
 from tests.simulation.scenario import in_world
 from tests.simulation.workload import CHANGING, Client
 from tests.simulation.world import World, until
@@ -114,20 +116,25 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
 
 async def _run(world: World, seed: int, plan: Plan) -> Result:
     await world.start_all()
-    history = History(world.loop.time, copies_may_go=plan.has_losses)
+    only_by_death = set(LOSSES).isdisjoint(plan.troubles.kinds)
+    history = History(world.loop.time, copies_may_go=plan.has_losses, only_by_death=only_by_death)
     nemesis = Nemesis(world, plan.troubles)
     operators = Operators(world, plan.changes, copies_may_go=plan.has_losses)
+    reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
     until_s = world.loop.time() + plan.trouble_s
     async with asyncio.TaskGroup() as group:
         group.create_task(nemesis.run(until_s))
+        group.create_task(reshaper.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
         for number in range(plan.mix.clients):
             client = Client(world, f"c{number + 1}", plan.mix, history)
             group.create_task(client.run(until_s))
-    await world.calm()
+    await world.end_faults()
+    await reshaper.finish()
+    await world.all_well()
     violations = await _quiet(world, plan) or await _judge(world, plan, history)
-    violations = history.violations + operators.broken_rules() + violations
+    violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan) or await _judge(world, plan, history)
     for violation in violations:
@@ -137,7 +144,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         violations=violations,
         digest=world.trace.digest(),
         trace=str(world.trace),
-        seen=_seen(world, history, nemesis) + _changes_seen(operators),
+        seen=_seen(world, history, nemesis) + _changes_seen(operators) + reshaper.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
         virtual_s=world.loop.time(),
@@ -178,6 +185,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
     return (
         world.unwell()
         + unsettled(world, keys, plan.n)
+        + misplaced(world, keys, plan.n)
         + wrong_trees(world, keys, plan.n)
         + wrong_ledgers(world)
         + [
@@ -207,6 +215,15 @@ async def _nothing_left(
 
 
 # -- judging -------------------------------------------------------------------------------------
+
+
+def _of_moves(world: World, plan: Plan) -> list[Violation]:
+    forks = [epoch for (_, epoch), known in world.placements.items() if len(known) > 1]
+    left = left_behind(world, plan.troubles.loser)
+    return [
+        *(Violation(rule="fork", key="*", text=f"two placements of epoch {at}") for at in forks),
+        *(Violation(rule="left", key="*", text=text) for text in left),
+    ]
 
 
 async def _judge(world: World, plan: Plan, history: History) -> list[Violation]:

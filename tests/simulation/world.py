@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
 from dynamo.node.node import Node
@@ -93,6 +94,8 @@ class Machine:
         lies: its disk says that things are durable which a power cut will take away.
         lost_s: when it last lost something that it had said was durable.
         gave_up: why its node wants to be stopped; None while it does not.
+        settings: in which its node differs from the others.
+        is_retired: it never runs again.
     """
 
     def __init__(self, name: NodeId, node_id: NodeId | None = None) -> None:
@@ -110,6 +113,8 @@ class Machine:
         self.lies = False
         self.lost_s = -math.inf
         self.gave_up: str | None = None
+        self.settings: dict[str, Any] = {}
+        self.is_retired = False
 
     @property
     def serving(self) -> bool:
@@ -131,6 +136,7 @@ class World:
         trace: what happened.
         counts: what nodes that died had counted.
         cluster: the settings in common that a node finds when it starts.
+        placements: all that any node has used, by the birth of their cluster and their epoch.
     """
 
     def __init__(self, loop: VirtualLoop, seed: int, options: Options) -> None:
@@ -143,6 +149,7 @@ class World:
         self._seed = seed
         self.network = Network(loop, self.rng("network"), options.weather, self.trace)
         self.counts: Counter[str] = Counter()
+        self.placements: dict[tuple[int, int], set[Fact]] = {}
         self._crashes = self.rng("crashes")
         clocks = self.rng("clocks")
         for machine in self.machines.values():
@@ -155,8 +162,8 @@ class World:
 
     @property
     def names(self) -> list[NodeId]:
-        """Of all machines."""
-        return list(self.machines)
+        """Of all machines that are not retired."""
+        return [name for name, machine in self.machines.items() if not machine.is_retired]
 
     # -- life and death of nodes -------------------------------------------------------------------
 
@@ -167,6 +174,8 @@ class World:
             ProcessDied: it was killed meanwhile.
         """
         machine = self.machines[NodeId(name)]
+        if machine.is_retired:
+            return
         assert machine.process is None, f"{name} runs already"
         machine.starts += 1
         label = f"{name}/{machine.starts}"
@@ -192,6 +201,7 @@ class World:
                 wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
                 frame_bytes_max=self.options.frame_bytes_max,
             )
+            machine.node.view.on_placement.append(lambda: self._note_placement(machine))
             await machine.node.start()
 
         machine.gave_up = None
@@ -201,6 +211,15 @@ class World:
             machine.gave_up = str(error)
         else:
             process.spawn(self._serve(machine))
+
+    def _note_placement(self, machine: Machine) -> None:
+        placement = machine.node.view.placement
+        known = self.placements.setdefault((placement.born_ms, placement.epoch), set())
+        if placement.to_fact() not in known:
+            known.add(placement.to_fact())
+            seats = " ".join(f"{n}:{seat.state.name}" for n, seat in placement.members.items())
+            moving = len(placement.targets)
+            self.trace.note(f"{machine.name} uses epoch {placement.epoch}: {moving} move, {seats}")
 
     async def _serve(self, machine: Machine) -> None:
         """What the program does with a node that has started."""
@@ -214,8 +233,10 @@ class World:
 
     async def supervise(self) -> None:
         """Start every node anew that wants to be stopped, as its machine's supervisor would."""
-        for machine in self.machines.values():
-            if machine.gave_up is not None and machine.process is not None:
+        for machine in list(self.machines.values()):
+            if machine.node is not None and machine.node.view.is_removed(machine.node_id):
+                self.retire(machine.name)
+            elif machine.gave_up is not None and machine.process is not None:
                 self.trace.note(machine.gave_up)
                 self.crash(machine.name)
                 with contextlib.suppress(ProcessDied):
@@ -223,9 +244,12 @@ class World:
 
     async def start_all(self) -> None:
         """Start every node that does not run, at the same moment, and wait until all is well."""
+        await self._start_stopped()
+        await self.all_well()
+
+    async def _start_stopped(self) -> None:
         stopped = [machine for machine in self.machines.values() if machine.process is None]
         await asyncio.gather(*(self.start(machine.name) for machine in stopped))
-        await self.all_well()
 
     async def all_well(self, *, within_s: float = 30.0) -> None:
         """Wait until every running node serves, and all think and know the same of each other.
@@ -261,6 +285,23 @@ class World:
         self.trace.note(f"{name} stops")
         await self.call(name, lambda node: node.stop())
         self.crash(name)
+
+    def add_machine(self, **settings: Any) -> NodeId:
+        """A further machine, whose seeds are all others; returns its name."""
+        machine = Machine(NodeId(f"n{len(self.machines) + 1}"))
+        machine.seeds = {name: name for name in self.names}
+        machine.settings = settings
+        self.machines[machine.name] = machine
+        return machine.name
+
+    def retire(self, name: str) -> None:
+        """Switch a machine off for good."""
+        machine = self.machines[NodeId(name)]
+        if machine.process is not None:
+            self.crash(name)
+        self.trace.note(f"{name} is retired")
+        machine.is_retired = True
+        machine.lost_s = self.loop.time()
 
     def wipe(self, name: str) -> None:
         """Empty the disk of a node that does not run."""
@@ -315,6 +356,11 @@ class World:
         self.machines[NodeId(name)].skew_ms = skew_ms
 
     async def calm(self) -> None:
+        """End all faults, and wait until all is well."""
+        await self.end_faults()
+        await self.all_well()
+
+    async def end_faults(self) -> None:
         """End all faults: heal links, thaw processes, set clocks right, start what is down."""
         self.trace.note("calm")
         self.network.heal_all()
@@ -325,7 +371,7 @@ class World:
                 self.thaw(machine.name)
         await asyncio.sleep(SUPERVISED_S)  # what still fails for a full disk has failed by then
         await self.supervise()
-        await self.start_all()
+        await self._start_stopped()
 
     def add_twin(self, of: str, *, copied: bool = False) -> NodeId:
         """Another machine, given the node_id of the machine `of`; returns its host name.
@@ -343,7 +389,7 @@ class World:
         return name
 
     def _config(self, machine: Machine) -> NodeConfig:
-        seeds = machine.seeds or {name: name for name in self.names[: self.options.seeds]}
+        seeds = machine.seeds or {name: name for name in [*self.machines][: self.options.seeds]}
         return replace(
             self.options.settings,
             node_id=machine.node_id,
@@ -352,6 +398,7 @@ class World:
             rpc_host=machine.name,
             rpc_port=RPC_PORT,
             seeds=tuple(Seed(node, Address(host, RPC_PORT)) for node, host in seeds.items()),
+            **machine.settings,
         )
 
     # -- asking nodes ------------------------------------------------------------------------------
@@ -410,10 +457,16 @@ class World:
         running = {node.view.me for node in self.running()}
         for node in self.running():
             placement = node.ring.placement
-            if placement is None or not running.issuperset(placement.voters):
+            if placement is None or not running.issuperset(
+                placement.nodes - node.view.removed_members()
+            ):
                 continue
-            if node.view.me not in placement.members:
-                found.append(f"{node.view.me} is not taken in")
+            if node.view.me not in placement.staying:
+                found.append(f"{node.view.me} is not taken in, or has not left yet")
+            if node.view.removed_members() or node.elasticity.voter.is_undecided:
+                found.append(f"{node.view.me} waits for the next placement")
+            if node.view.overrides.is_changing:
+                found.append(f"{node.view.me} knows of an n_val that is not placed yet")
             if placement.targets:
                 found.append(f"{node.view.me} knows of {len(placement.targets)} moving partitions")
         return found

@@ -87,8 +87,7 @@ class Joining:
             StartupError: the others refuse this node's settings, version, name or data.
         """
         is_new = self._own.now.state is MemberState.JOINING
-        if self._view.ring.placement is None:
-            await self._until_founded()
+        await self._until_founded()
         await self._push_own_record()
         if is_new:
             await self._exchange_again()
@@ -102,7 +101,7 @@ class Joining:
         """Wait until there is a placement, or make it."""
         started_s = quiet_since_s = self._clock_s()
         known: Set[NodeId] = frozenset()
-        while self._view.ring.placement is None:
+        while not self._knows_cluster():
             await self._ask_seeds()
             self._check_accepted()
             there = self._view.peers()
@@ -113,6 +112,14 @@ class Joining:
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
                     await self._found()
             await self._pause()
+
+    def _knows_cluster(self) -> bool:
+        """Whether there is a placement, and another of its members to ask for the other facts."""
+        placement = self._view.ring.placement
+        if placement is None:
+            return False
+        others = placement.members.keys() - {self._view.me}
+        return not others or any(map(self._view.membership.get, others))
 
     def _check_accepted(self) -> None:
         """Stop if all nodes that answer refuse this one: it would be a cluster of its own.
