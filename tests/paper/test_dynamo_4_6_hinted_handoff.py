@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from dynamo.config import NodeConfig
-from dynamo.core.cluster.ring import Ring, RingMember
+from dynamo.core.cluster.ring import ring_of
 from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
@@ -22,6 +22,7 @@ from tests.simulation.copies import held, hints, holders
 from tests.simulation.links import Cut
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options, World, until
+from tests.unit.core.moves.clusters import born
 
 pytestmark = pytest.mark.simulation
 
@@ -209,14 +210,8 @@ def test_a_strict_quorum_membership_would_be_unavailable_there() -> None:
 
 
 def test_each_object_is_replicated_across_data_centers() -> None:
-    centers = {f"n{number}": f"center {number % 3}" for number in range(9)}
-    ring = Ring(
-        [
-            RingMember(node_id=NodeId(name), tokens=(number * 3,), zone=zone)
-            for number, (name, zone) in enumerate(centers.items())
-        ],
-        32,
-    )
+    placement = born(9, zones=("east", "west", "north"))
+    ring = ring_of(placement)
     for partition in range(32):
         primaries = ring.preference_list(partition, 3).primaries
-        assert len({centers[name] for name in primaries}) == 3
+        assert len({placement.members[name].zone for name in primaries}) == 3

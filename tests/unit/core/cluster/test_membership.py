@@ -76,7 +76,6 @@ def test_membership_separates_holders_joiners_and_removed_nodes() -> None:
     ]:
         membership.apply(replace(RECORD, node_id=NodeId(node), state=state))
     assert [record.node_id for record in membership.holders()] == ["b", "c"]
-    assert [record.node_id for record in membership.joining()] == ["a"]
     assert [record.node_id for record in membership.present()] == ["a", "b", "c"]
     assert [record.node_id for record in membership.all()] == ["a", "b", "c", "d"]
 

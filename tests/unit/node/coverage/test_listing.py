@@ -6,7 +6,6 @@ import random
 import pytest
 
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.ring import Ring, RingMember
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -22,6 +21,7 @@ from dynamo.rpc.messages import ListKeys
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.replicas import N1, N2, N3
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told
 
@@ -57,10 +57,7 @@ class Three:
             for node, objects in self._objects.items()
         }
         view = ClusterView(N1, PARTITIONS, PropertyBook({}, {}))
-        view.ring = Ring(
-            [RingMember(node_id=node, tokens=(i,)) for i, node in enumerate((N1, N2, N3))],
-            PARTITIONS,
-        )
+        view.ring = ring_in_order((N1, N2, N3), PARTITIONS)
         view.reachable = {N1, N2}
         self._view = view
         self.listing = Listing(view, self.send, self.get, lambda: 0.0, replica_timeout_s=1.0)

@@ -11,20 +11,28 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.ring import Ring, RingMember
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.errors import DeadlineExceeded, DynamoError, PeerLost, QuorumError, StorageError
+from dynamo.errors import (
+    DeadlineExceeded,
+    DynamoError,
+    PeerLost,
+    PlacementPassed,
+    QuorumError,
+    StorageError,
+)
 from dynamo.node.coverage import replica_scans, scans
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import Done, KeysPage, ListKeys
 from dynamo.storage.hints.hint_format import hint_place
+from tests.unit.core.cluster.rings import moving, ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, N5
 from tests.unit.storage.samples import key
 
 NODES = (N1, N2, N3, N4, N5)
-RING = Ring([RingMember(node_id=node, tokens=(t,)) for t, node in enumerate(NODES)], 8)
+RING = ring_in_order(NODES, 8)
 PREFIX = key(b"k")[:-1]
 
 
@@ -292,20 +300,38 @@ async def test_a_page_may_be_full_of_keys_that_are_live_and_dead(
     assert await told(Scan(0, of_all)) == ([], sorted(NAMES))
 
 
-async def test_while_a_ring_is_young_all_primaries_are_asked_and_enough_have_to_last():
-    copies = {N1: {}, N2: {}, N3: dict.fromkeys(NAMES, True)}
-    others = Others(copies)
+def while_moving(others):
+    """A strict coverage of partitions that move from n1, n2 and n3 to n1, n4 and n5."""
+    of_all = coverage(others, quorum=ReadQuorum(n=3, r=2, sloppy=False))
+    of_all.view.ring = moving(RING, (N1, N4, N5))
+    return of_all
+
+
+@pytest.mark.parametrize("holders", [(N2, N3), (N4, N5)])
+@pytest.mark.parametrize("failing", NODES)
+async def test_a_moving_partition_shows_what_a_quorum_of_either_set_holds(holders, failing):
+    others = Others(dict.fromkeys(holders, dict.fromkeys(NAMES, True)), {failing: 0})
+    assert await told(Scan(0, while_moving(others))) == (sorted(NAMES), [])
+
+
+@pytest.mark.parametrize("failing", [(N2, N3), (N4, N5)])
+async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
+    with pytest.raises(QuorumError) as caught:
+        await told(Scan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
+    assert (caught.value.got, caught.value.needed) == (1, 2)
+
+
+async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(monkeypatch):
+    monkeypatch.setattr(scans, "PAGE_KEYS", 3)
+    copies = dict.fromkeys(NODES, dict.fromkeys(NAMES, True))
+    others = Others(copies, {N1: 1, N2: 1}, to_failed(PlacementPassed("moved")))
     of_all = coverage(others)
-    of_all.asks_all = True
-    assert await told(Scan(0, of_all)) == (sorted(NAMES), [])
-    assert {node for node, _ in others.asked} == {N1, N2, N3}
-    of_all = coverage(Others(copies, {N2: 0}))
-    of_all.asks_all = True
-    assert await told(Scan(0, of_all)) == (sorted(NAMES), [])
-    of_all = coverage(Others(copies, {N3: 0}))
-    of_all.asks_all = True
-    assert await told(Scan(0, of_all)) == ([], [])
-    of_all = coverage(Others(copies, {N2: 0, N3: 0}), quorum=ReadQuorum(n=3, r=2, sloppy=False))
-    of_all.asks_all = True
-    with pytest.raises(QuorumError):
-        await told(Scan(0, of_all))
+    scan = Scan(0, of_all)
+
+    def send(*message):
+        others.send(*message)
+        of_all.view.ring = ring_in_order((N5, N4, N3), 8)
+
+    of_all.send = send
+    assert await told(scan) == (sorted(NAMES), [])
+    assert {node for node, _ in others.asked} == {N1, N2, N4, N5}

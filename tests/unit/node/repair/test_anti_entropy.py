@@ -8,7 +8,6 @@ from collections.abc import Sequence
 import pytest
 
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.ring import Ring, RingMember
 from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
@@ -16,6 +15,7 @@ from dynamo.errors import BadRequest, DynamoError, ProtocolError
 from dynamo.node.calls import OnReply, Respond
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
+from dynamo.node.pulling import Pulling
 from dynamo.node.repair import anti_entropy, comparison
 from dynamo.node.repair.anti_entropy import AntiEntropy
 from dynamo.node.repair.comparison import TreeAnswers
@@ -33,6 +33,7 @@ from dynamo.rpc.messages import (
     ReplicaPut,
     Reply,
     Request,
+    StatesHeld,
     TreeDigests,
     TreeKeys,
 )
@@ -42,12 +43,13 @@ from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of, seal
 from dynamo.storage.trees import Trees
+from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.asking import ask
 from tests.unit.storage.samples import A, B, Told, key
 
 PARTITIONS = 256
 N1, N2 = NodeId("n1"), NodeId("n2")
-RING = Ring([RingMember(node_id=node, tokens=(t,)) for node, t in ((N1, 0), (N2, 128))], PARTITIONS)
+RING = ring_in_order((N1, N2), PARTITIONS)
 
 KEYS = [key(b"key-%06d" % number) for number in range(100_000)]
 
@@ -82,6 +84,8 @@ class Traffic:
             self.counts["hashes"] += len(reply.digests)
         elif isinstance(reply, TreeKeys):
             self.counts["entries"] += len(reply.keys)
+        elif isinstance(reply, StatesHeld):
+            self.counts["objects"] += len(reply.states)
         elif isinstance(request, ReplicaGet):
             self.counts["clocks" if request.version_only else "objects"] += 1
         assert not isinstance(reply, KeysPage)
@@ -107,11 +111,13 @@ class Node:
         self._traffic = traffic
         pacer = Pacer(clock_s, p99_s_max=1)
         pacer.rate = 1e6
+        self.pulling = Pulling(self.objects, self._send, pacer, call_timeout_s=1)
         self.anti_entropy = AntiEntropy(
             view,
             self.trees,
             self.answers,
             self.objects,
+            self.pulling,
             self._send,
             pacer,
             self.counters,
@@ -136,8 +142,8 @@ class Node:
             respond(to_failed(error))
 
     def answer(self, request: Request, respond: Respond) -> None:
-        asked = ReadTrees | ListTreeKeys
-        ask(self.answers if isinstance(request, asked) else self.replica, request, respond)
+        parts = self.answers, self.pulling, self.replica
+        ask(next(part for part in parts if type(request) in part.handlers()), request, respond)
 
     def trees_equal(self, other: "Node") -> bool:
         question = ReadTrees(3, BITS, [1])

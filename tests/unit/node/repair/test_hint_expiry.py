@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.ring import Ring, RingMember
 from dynamo.errors import BadRequest, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
@@ -21,6 +20,7 @@ from dynamo.storage.hints.hint_format import HintCounts
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
 
@@ -42,8 +42,7 @@ class Keeper:
 
     def __init__(self, primaries, *, bytes_max=2**30, delivers=True):
         self.view = ClusterView(N1, 8, PropertyBook({}, {"n_val": len(primaries)}))
-        members = [RingMember(node_id=node, tokens=(at,)) for at, node in enumerate(primaries)]
-        self.view.ring = Ring(members, 8)
+        self.view.ring = ring_in_order(primaries, 8)
         self.view.reachable |= set(primaries) - {N2}
         self.store = HintStore(MemoryEngine(Disk()), lambda key: 0, bytes_max=bytes_max)
         self.disks = {node: Disk() for node in primaries}

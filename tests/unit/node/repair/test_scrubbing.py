@@ -27,7 +27,7 @@ from tests.unit.storage.samples import A, Told, blind, key, state
 PARTITIONS = 4
 KEYS = [key(b"k%d" % number, bucket) for bucket in (b"three", b"two") for number in range(8)]
 LONG = [key(b"k" * 600 + b"%d" % number) for number in range(3)]
-RING = Ring((), PARTITIONS)
+RING = Ring(PARTITIONS)
 
 Roots = dict[tuple[int, int], list[int]]
 """Digests of each tree, by partition and n."""
