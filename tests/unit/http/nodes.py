@@ -3,12 +3,15 @@
 import asyncio
 import random
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS, TYPE_DEFAULTS
 from dynamo.core.cluster.membership import MemberRecord, MemberState
+from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
+from dynamo.core.moves.transitions import seated
 from dynamo.node.node import Node
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -92,12 +95,13 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
 
 
 def add_members(node, **tokens):
-    """Tell a node about other members, which cannot be reached.
+    """Tell a node about other members, which cannot be reached, and place partitions on them.
 
     Args:
         node: the running node. There are 8 partitions, and its own token is 7.
         tokens: the tokens of each other member, by name.
     """
+    records = [replace(node.view.my_record, tokens=(7,))]
     for name, held in tokens.items():
         record = MemberRecord(
             node_id=NodeId(name),
@@ -107,9 +111,14 @@ def add_members(node, **tokens):
             http=Address(name, 8098),
             weight=1,
             zone="",
-            tokens=held,
+            tokens=(),
         )
         node.view.learn(record.to_fact())
+        records.append(replace(record, tokens=held))
+    walked = placement_of_tokens(records, 8)
+    placement = replace(seated(node.view.placement, walked.members), replicas=walked.replicas)
+    node.view.learn(placement.to_fact())
+    node.view.placement_is_stored(placement)
 
 
 class HeldReads:

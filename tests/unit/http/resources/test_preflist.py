@@ -10,7 +10,7 @@ ENCODED = encode_key(Key(b"default", b"b", b"k1"))
 
 
 @pytest.fixture
-def preferred(node, monkeypatch):
+async def preferred(node, monkeypatch):
     """Who is asked for the key, best first, in a cluster of five; the second of them is down."""
     add_members(node, n2=(0,), n3=(2,), n4=(4,), n5=(5,))
     listed = node.ring.preference_list(node.ring.partition_of(ENCODED), 5).primaries
