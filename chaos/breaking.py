@@ -20,9 +20,10 @@ from typing import Final
 
 from chaos.errors import ClusterError, NodeLost
 from chaos.fault_log import FaultLog, Pair
-from chaos.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused
+from chaos.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Lost, Paused
 from chaos.lab import Lab
 from chaos.links import PAST, CutKind, Link, Toxic, Way, disturb_each, unanswered
+from chaos.plan import Change
 from chaos.recording import Edge, Fault, Mark
 from chaos.sampling import Sampler
 from dynamo.client.client import Client
@@ -84,6 +85,8 @@ class Breaker:
                 broken = self.toxic(fault.kind, fault.toxics, fault.said)
             case Killed():
                 broken = self.killed(*fault.nodes, power_cut=fault.power_cut)
+            case Lost():
+                broken = self._lost_for_good(fault.node)
             case Paused():
                 broken = self.paused(fault.node)
             case ClockOff():
@@ -220,8 +223,29 @@ class Breaker:
         )
         await self.wipe(node)
 
+    @asynccontextmanager
+    async def _lost_for_good(self, node: str) -> AsyncIterator[None]:
+        await self.lose(node)
+        yield
+
+    async def change(self, change: Change) -> None:
+        """An operator changes the members; partitions begin to move.
+
+        Raises:
+            ClusterError: the cluster does not do it.
+        """
+        try:
+            async with Client([self.lab.nodes[change.through].url]) as client:
+                shown = await client.plan_changes({"join": change.join, "replace": change.replace})
+                edge = await self._timed(client.commit_plan(str(shown["plan"])))
+        except DynamoError as error:
+            raise ClusterError(f"the members cannot be changed: {error}") from error
+        self._log.mark("ordered", edge.from_s)
+        for node in change.replace:
+            self._dismiss(node, edge)
+
     async def remove(self, node: str) -> None:
-        """An operator removes a lost node; its keys belong to others from then on.
+        """An operator removes a lost node; its partitions begin to move to others.
 
         Raises:
             ClusterError: the cluster does not do it.
@@ -235,6 +259,9 @@ class Breaker:
             edge = await self._timed(removed())
         except DynamoError as error:
             raise ClusterError(f"{node} cannot be removed: {error}") from error
+        self._dismiss(node, edge)
+
+    def _dismiss(self, node: str, edge: Edge) -> None:
         self.members = tuple(member for member in self.members if member != node)
         self._log.end(self._lost.pop(node), edge)
 

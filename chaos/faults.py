@@ -39,6 +39,13 @@ class Killed:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Lost:
+    """A machine is lost for good, with its disk. The trial's `change` has to replace it."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Paused:
     """A node stands still."""
 
@@ -53,7 +60,7 @@ class ClockOff:
     offset_s: float
 
 
-FaultPlan = Cut | Disturbed | Killed | Paused | ClockOff
+FaultPlan = Cut | Disturbed | Killed | Lost | Paused | ClockOff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

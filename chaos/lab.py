@@ -7,6 +7,7 @@ a proxy of its own. What the lab itself looks at goes past them (`observer.py`).
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -71,10 +72,19 @@ class Lab:
     def __init__(
         self, cluster: LocalCluster, mesh: Mesh, observer: Observer, copies: Path | None
     ) -> None:
+        self._cluster = cluster
         self._copies = copies
         self.nodes: dict[str, NodeProcess] = {str(n): p for n, p in cluster.nodes.items()}
         self.mesh = mesh
         self.observer = observer
+
+    async def settles(self, within_s: float) -> bool:
+        """Wait until no partition moves any more; whether that came in time."""
+        try:
+            await self._cluster.settled(within_s)
+        except StartupError:
+            return False
+        return True
 
     def lose_unsynced(self, node: str) -> int:
         """Take from the disk of a dead node what it had not synced; how many files lost something.
@@ -134,6 +144,8 @@ async def opened(
         cluster = _cluster(plan, directory, base_port, mesh, command)
         try:
             await put_away.enter_async_context(cluster)
+            if plan.newcomers:
+                await cluster.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
         except (ConfigError, StartupError) as error:
             raise ClusterError(f"the cluster under test does not start: {error}") from error
         urls = {str(node): process.url for node, process in cluster.nodes.items()}
@@ -162,7 +174,7 @@ def _cluster(
         raise SettingError(f"settings of the trial {plan.name}: {error}") from error
     return LocalCluster(
         directory,
-        nodes=len(plan.nodes),
+        nodes=len(plan.nodes) - plan.newcomers,
         base_port=base_port,
         shared=shared,
         adjust=adjust,

@@ -56,6 +56,21 @@ class Flow:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """An operator's change of the members.
+
+    Attributes:
+        through: the node that is asked.
+        join: new nodes.
+        replace: by lost node, the new one that takes its places.
+    """
+
+    through: str
+    join: tuple[str, ...] = ()
+    replace: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TrialPlan:
     """What one trial is made of.
 
@@ -76,6 +91,8 @@ class TrialPlan:
         own: settings of single nodes, by name.
         load: what clients do.
         faults: what is broken, and when.
+        change: ordered during the first fault, when its time begins to count. Its new nodes are
+            the last of `nodes`; they run from the start, and wait.
         calm_s: how long the load lasts before the first.
         after_s: and after the last.
         convergence_s_max: how long replicas may take to be equal once all is well again.
@@ -97,6 +114,7 @@ class TrialPlan:
     own: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
     load: Sequence[Flow] = ()
     faults: Sequence[Scheduled] = ()
+    change: Change | None = None
     calm_s: float = CALM_S
     after_s: float = AFTER_S
     convergence_s_max: float = CONVERGENCE_S_MAX
@@ -116,6 +134,11 @@ class TrialPlan:
         for name, value in follows.items():
             if not getattr(self, name):
                 object.__setattr__(self, name, value)
+
+    @property
+    def newcomers(self) -> int:
+        """How many of the nodes are no members at first."""
+        return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
 
 
 def crew(

@@ -30,6 +30,8 @@ async def play(stage: Stage, *, then: Then = _nothing) -> None:
         async with together() as group:
             for each in plan.faults:
                 group.create_task(_break(stage, each, begun_s, in_turn, then))
+        if plan.change is not None:
+            await stage.moved()
         if plan.faults:
             await stage.last(plan.after_s, "all is mended")
 
@@ -53,4 +55,6 @@ async def _break(
         await then(each.fault)
         if each.once_known:
             await stage.noticed()
+        if stage.plan.change is not None and each is stage.plan.faults[0]:
+            await stage.change(stage.plan.change)
         await stage.last(each.lasts_s, said)

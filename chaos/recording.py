@@ -150,7 +150,8 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True):
 
 class Mark(msgspec.Struct, frozen=True, kw_only=True):
     """A moment that has a name: `warm`, `broken`, `settled` (failures are known), `healed`,
-    `quiet` (no client asks any more), `converged`.
+    `quiet` (no client asks any more), `converged`; `ordered` and `moved` (a change of the members
+    begins and has ended).
     """
 
     name: str

@@ -138,6 +138,7 @@ KEPT: Final = frozenset(
         "exchange_keys_pushed_total",
         "exchange_hashes_in_total",
         "exchange_hashes_out_total",
+        "move_keys_copied_total",
         "tombstones_held",
         "tombstones_collected_total",
         "corrupted_records_total",

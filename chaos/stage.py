@@ -15,6 +15,7 @@ import dataclasses
 from collections.abc import (
     AsyncIterator,
     Callable,
+    Iterable,
     Mapping,
     Sequence,
 )
@@ -110,13 +111,18 @@ class Stage(Breaker):
         await self._locate(list(modes))
         self._modes |= modes
         known = list(self.placements)
-        watched = self.rng.sample(known, min(WATCHED_MAX, len(known)))
-        self._sampler.watched = {place: self.placements[place].primaries for place in watched}
+        self._watch(self.rng.sample(known, min(WATCHED_MAX, len(known))))
 
-    async def remove(self, node: str) -> None:
-        """See `Breaker`."""
-        await super().remove(node)
+    async def moved(self) -> None:
+        """After a change of the members: wait until nothing moves, and locate all objects anew."""
+        self.say("waiting until no partition moves")
+        if await self.lab.settles(self.plan.convergence_s_max):
+            self.mark("moved")
         await self._locate(list(self.placements))
+        self._watch(self._sampler.watched)
+
+    def _watch(self, places: Iterable[Place]) -> None:
+        self._sampler.watched = {place: self.placements[place].primaries for place in places}
 
     async def _locate(self, places: Sequence[Place]) -> None:
         placements = await self.lab.observer.locate(places, self.serving[0])

@@ -1,8 +1,8 @@
 """Where R + W is above N, no read misses what was acknowledged before it began.
 
 Every quorum of readers then has a node in common with every quorum of writers (Dynamo 4.5), if only
-primaries count. Two things make an honest store break it, and what they concern is left out: a disk
-that is lost takes copies with it, and a wrong clock lets the later of two writes lose.
+primaries count. Two things make an honest store break it, and what they concern is left out: a node
+that returns without its disk lacks copies, and a wrong clock lets the later of two writes lose.
 """
 
 from typing import Final
@@ -30,7 +30,10 @@ def check(trial: Trial) -> RuleOutcome:
     """Hold each read in such a mode against what was acknowledged."""
     modes = overlapping(trial)
     own = [operation for operation in trial.operations if operation.mode in modes]
-    lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
+    last = trial.samples[-1].states if trial.samples else {}
+    gone = {node for node, state in last.items() if state == "stopped"}
+    wipes = [fault for fault in trial.head.faults if fault.kind == "wipe"]
+    lost_s = [fault.began.from_s for fault in wipes if not gone.issuperset(fault.targets)]
     until_s = min(lost_s, default=float("inf"))
     seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}

@@ -49,6 +49,7 @@ _TROUBLE: Final = (
 _MENDING: Final = (
     "exchange_keys_pulled_total",
     "exchange_keys_pushed_total",
+    "move_keys_copied_total",
     "read_repairs_total",
 )
 

@@ -10,6 +10,7 @@ from chaos.experiments.cart import CartSplit
 from chaos.experiments.deletes import Deletes
 from chaos.experiments.flapping import Flapping
 from chaos.experiments.frozen_node import FrozenNode
+from chaos.experiments.growth_in_split import GrowthInSplit
 from chaos.experiments.half_split import HalfSplit
 from chaos.experiments.heal_storm import HealStorm
 from chaos.experiments.hinted_handoff import HintedHandoff
@@ -26,6 +27,7 @@ from chaos.experiments.power_cut import PowerCut
 from chaos.experiments.quorum_is_not_atomic import QuorumIsNotAtomic
 from chaos.experiments.read_repair import ReadRepair
 from chaos.experiments.removed_node import RemovedNode
+from chaos.experiments.replaced_node import ReplacedNode
 from chaos.experiments.siblings_or_clocks import SiblingsOrClocks
 from chaos.experiments.slow_replica import SlowReplica
 from chaos.experiments.soak import Soak
@@ -59,6 +61,8 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     HealStorm(),
     Soak(),
     ReadRepair(),
+    GrowthInSplit(),
+    ReplacedNode(),
     Matrix(),
 )
 

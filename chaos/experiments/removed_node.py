@@ -95,6 +95,7 @@ class RemovedNode(Experiment):
                 await stage.last(1, f"{gone} is removed, and {away} does not know")
             stage.say(f"{away} is back, and took {gone} for a member")
             await _watch(stage, gone)
+            await stage.moved()
 
 
 async def _watch(stage: Stage, gone: str) -> None:

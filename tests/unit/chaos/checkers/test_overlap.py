@@ -1,11 +1,13 @@
 """Where quorums of readers and writers have a node in common, nothing acknowledged is missed."""
 
 import pytest
+from msgspec.structs import replace
 
 from chaos.checkers import overlap
 from chaos.checkers.rules import standard
 from chaos.judgement import Verdict
 from chaos.modes import Conflicts, Mode
+from chaos.recording import Sample
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault
 
 
@@ -50,6 +52,12 @@ def test_a_disk_that_is_lost_takes_copies_with_it():
     assert overlap.check(stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))).verdict is Verdict.PASS
     later = stale(faults=(fault("wipe", 9.0, 9.0, "n1"),))
     assert overlap.check(later).verdict is Verdict.FAIL
+
+
+def test_a_machine_that_never_returns_excuses_nothing():
+    trial = stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))
+    last = Sample(at_s=9.0, nodes={}, states={"n1": "stopped"})
+    assert overlap.check(replace(trial, samples=(last,))).verdict is Verdict.FAIL
 
 
 def test_where_clocks_decide_a_wrong_one_may_decide_wrongly():

@@ -1,0 +1,60 @@
+"""E29: two nodes join a cluster whose network is split."""
+
+from collections.abc import Sequence
+
+from chaos.checkers.met import HINT, UNMET
+from chaos.experiment import Experiment
+from chaos.experiments.moves import what_clients_saw
+from chaos.faults import Cut, known
+from chaos.links import PAST, CutKind, split
+from chaos.modes import Mode
+from chaos.plan import NODES, Change, TrialPlan, in_each
+from chaos.workloads.registers import Registers
+
+NEW = ("n6", "n7")
+SIDES = {"A": NODES[:2], "B": NODES[2:] + NEW}
+HALVES = split(list(SIDES.values()))
+
+MODES = (Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True))
+
+
+class GrowthInSplit(Experiment):
+    """Two nodes join while two of five members are cut off."""
+
+    id = "E29"
+    name = "growth-in-split"
+    title = "Two nodes join while two of five members are cut off"
+    hypothesis = (
+        "A majority can begin to grow the cluster while a minority goes on with the old placement."
+        " A moving partition needs quorums of its old and of its new replicas, so no strict read"
+        " on either side misses an acknowledged write."
+    )
+    faults = (
+        "n1 and n2 are cut off. An operator on the other side lets n6 and n7 join. Then the cut is"
+        " healed."
+    )
+    must_hold = (
+        "No strict read is stale, nothing acknowledged is lost, siblings are exact, and after the"
+        " cut the move ends by itself."
+    )
+    meets = (HINT, UNMET)
+    predicted = (
+        "Partitions with a replica on n1 or n2 finish moving only after the cut. Until then, strict"
+        " requests fail where too few replicas are on the client's side, and sloppy reads may be"
+        " stale."
+    )
+    expect = (what_clients_saw,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return tuple(
+            TrialPlan(
+                name=cut,
+                title=f"links {PAST[CutKind(cut)]}",
+                nodes=NODES + NEW,
+                sides=SIDES,
+                load=in_each(MODES, Registers, 50, keys=100),
+                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 n2 | n3 to n7")),),
+                change=Change(through="n3", join=NEW),
+            )
+            for cut in cuts
+        )

@@ -1,0 +1,138 @@
+"""What clients saw while the members of a cluster changed. Pure."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from chaos.arrivals import OVERFULL
+from chaos.checkers.staleness import read_checks, within
+from chaos.checkers.telling import Breach, counted, ruled, told
+from chaos.experiments.measuring import percent_ok, quantile_ms
+from chaos.judgement import Figure, Findings, RuleOutcome, Table
+from chaos.recording import Operation, Trial
+from chaos.windows import Window, broken
+
+ENDED: Final = "the move ends, and every node that serves holds keys"
+ANSWERED: Final = "requests are answered during the move"
+
+
+def phases(trial: Trial) -> dict[str, Window]:
+    """The parts of a trial with a fault, during which the members are changed."""
+    fault, end_s = broken(trial), trial.head.duration_s
+    ordered_s = trial.head.mark_s("ordered")
+    if fault is None or ordered_s is None:
+        return {}
+    moved_s = trial.head.mark_s("moved") or end_s
+    healed_s = max(fault.until_s, ordered_s)
+    parts = {
+        "before": Window(trial.head.mark_s("warm") or 0.0, fault.from_s),
+        "fault": Window(fault.from_s, ordered_s),
+        "fault and moving": Window(ordered_s, healed_s),
+        "moving": Window(healed_s, moved_s),
+        "after": Window(moved_s, end_s),
+    }
+    return {name: part for name, part in parts.items() if part.from_s < part.until_s}
+
+
+def what_clients_saw(trials: Sequence[Trial]) -> Findings:
+    """Whether the move ended, and how requests went in each phase."""
+    return Findings(
+        observed=" ".join(map(_in_words, trials)),
+        rules=tuple(map(_ended, trials)),
+        figures=tuple(
+            Figure(label="until all had moved", measured=_took_s(one), unit="s", trial=one.name)
+            for one in trials
+        ),
+        tables=tuple(map(_table, trials)),
+    )
+
+
+def all_answered(trials: Sequence[Trial]) -> Findings:
+    """No request fails from the operator's order on."""
+    return Findings(rules=tuple(map(_answered, trials)))
+
+
+def _took_s(trial: Trial) -> float | None:
+    ordered_s, moved_s = trial.head.mark_s("ordered"), trial.head.mark_s("moved")
+    return None if ordered_s is None or moved_s is None else moved_s - ordered_s
+
+
+def _since_order(trial: Trial) -> Window:
+    return Window(trial.head.mark_s("ordered") or trial.head.duration_s, trial.head.duration_s)
+
+
+def _sent(operations: Iterable[Operation]) -> list[Operation]:
+    return [operation for operation in operations if operation.error != OVERFULL]
+
+
+def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int:
+    reads = within(read_checks(trial.operations, trial.head.modes), *window)
+    return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
+
+
+def _ended(trial: Trial) -> RuleOutcome:
+    serving = {state.node for state in trial.final}
+    holding = {state.node for state in trial.final if state.primary and state.digest}
+    unfinished = ["partitions still moved in the end"] if _took_s(trial) is None else []
+    return ruled(
+        ENDED,
+        trial,
+        kept=f"the keys are on {' '.join(sorted(holding))}",
+        broken="signs of an unfinished move",
+        breaches=[
+            *map(Breach, unfinished),
+            *(Breach(f"{node} holds no key") for node in sorted(serving - holding)),
+        ],
+    )
+
+
+def _answered(trial: Trial) -> RuleOutcome:
+    asked = _sent(_since_order(trial).of(trial))
+    return ruled(
+        ANSWERED,
+        trial,
+        kept=f"all {counted(len(asked), 'request')} from the order on were answered",
+        broken=f"of {counted(len(asked), 'request')} failed",
+        breaches=[
+            Breach(f"{told(op)}: {op.error}", (op.index,)) for op in asked if not op.is_answered
+        ],
+        unknown=[] if asked else ["nobody asked for anything"],
+    )
+
+
+def _in_words(trial: Trial) -> str:
+    window, took_s = _since_order(trial), _took_s(trial)
+    modes = [
+        f"with {mode.name}, {sum(op.is_answered for op in asked)} of {len(asked)} requests were"
+        f" answered, with {counted(_stale(trial, window, mode.name), 'stale read')}"
+        for mode in trial.head.modes
+        if (asked := _sent(op for op in window.of(trial) if op.mode == mode.name))
+    ]
+    ending = "did not end" if took_s is None else f"took {took_s:.1f} s"
+    return f"The move {ending} ({trial.head.title}). From its start on: {'; '.join(modes)}."
+
+
+def _table(trial: Trial) -> Table:
+    rows = [
+        (
+            phase,
+            mode.name,
+            side,
+            str(len(asked)),
+            f"{percent_ok(asked):.1f}",
+            str(_stale(trial, window, mode.name, side)),
+            "" if (p99_ms := quantile_ms(asked, 0.99)) is None else f"{p99_ms:.0f}",
+        )
+        for phase, window in phases(trial).items()
+        for mode in trial.head.modes
+        for side in trial.head.sides
+        if (
+            asked := _sent(op for op in window.of(trial) if (op.mode, op.side) == (mode.name, side))
+        )
+    ]
+    return Table(
+        title=f"What clients saw ({trial.name})",
+        said="Requests by the phase in which they were sent. A read is stale if it missed a write"
+        " that was acknowledged before, on whatever side.",
+        columns=("phase", "mode", "side", "requests", "answered, %", "stale reads", "p99, ms"),
+        rows=tuple(rows),
+    )

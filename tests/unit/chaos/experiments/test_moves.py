@@ -1,0 +1,39 @@
+"""What is concluded from a trial in which the members change."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.experiments.moves import all_answered, what_clients_saw
+from chaos.judgement import Verdict
+from chaos.modes import Mode
+from chaos.recording import Action, ReplicaState
+from tests.unit.chaos.checkers.histories import marks
+from tests.unit.chaos.experiments.recordings import Cut
+
+
+def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
+    """Cut from 10 to 20 s; the move lasts from 13 to 25 s."""
+    cut = Cut(mode=Mode(r=2, w=2, sloppy=False))
+    cut.asks("A", Action.GET, [5.0, 11.5, 15.0, 22.0, 26.0])
+    cut.asks("A", Action.GET, [fails_at_s], answered=False)
+    made = cut.trial()
+    moments = marks(ordered=13.0, **({"moved": 25.0} if has_moved else {}))
+    held = ReplicaState(node="n6", bucket="b", key="k", primary=True, digest=digest)
+    return replace(made, head=replace(made.head, marks=moments, duration_s=30.0), final=(held,))
+
+
+def test_requests_are_counted_by_phase():
+    findings = what_clients_saw([trial()])
+    assert [float(row[4]) for row in findings.tables[0].rows] == [100, 50, 100, 100, 100]
+    assert findings.figures[0].measured == 12.0
+    assert findings.rules[0].verdict is Verdict.PASS
+
+
+@pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
+def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
+    assert what_clients_saw([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
+
+
+@pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
+def test_only_failures_after_the_order_are_held_against_the_move(at_s, verdict):
+    assert all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
