@@ -20,8 +20,9 @@ from rich.text import Text
 
 from dynamo.client.client import Client
 from dynamo.client.reports import Load, Members, checked, members_of, seen_up
-from dynamo.commands.up_moves import MoveLines, Moving
+from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
+from dynamo.core.moves.report import MoveStatus
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import N_VAL_DEFAULT, LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
@@ -209,7 +210,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
 
 async def _moved(moves: MoveLines, client: Client) -> list[str]:
     try:
-        report = checked(await client.cluster(), Moving)
+        report = checked(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
     return moves.after(report, asyncio.get_running_loop().time())

@@ -15,6 +15,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from dynamo.client.client import Client
 from tests.cluster.harness import dynamo, eventually, free_base_port, is_alive, is_free
 
 pytestmark = pytest.mark.cluster
@@ -268,3 +269,25 @@ async def test_up_without_room_for_its_output_ends_in_one_sentence(tmp_path: Pat
         _, errors = await process.communicate()
         assert process.returncode == 1
         assert errors == b"Error: cannot write the output: No space left on device\n"
+
+
+async def test_up_grows_a_cluster_and_goes_on_without_the_node_that_left(tmp_path):
+    base_port = free_base_port(2)
+    options = ("--base-port", base_port, "--data-dir", tmp_path)
+    async with Client([f"http://127.0.0.1:{base_port + i}" for i in range(2)]) as client:
+        async with dynamo("up", "--nodes", 1, *options) as up:
+            await up.says(rf"http://127.0.0.1:{base_port}/console\n")
+            await client.bucket("b").put("k", b"kept")
+            assert await up.ends(signal.SIGTERM) == 0
+        async with dynamo("up", "--nodes", 2, *options) as up:
+            await up.says("n_val stays 1")
+            await up.says("nothing moves any more; 2 nodes")
+            await client.commit_plan((await client.plan_changes({"leave": ["n1"]}))["plan"])
+            await up.says("n1 is no member")
+            assert await up.ends(signal.SIGTERM) == 0
+            assert "died" not in up.said
+        async with dynamo("up", "--nodes", 1, *options) as up:
+            await up.says(READY)
+            assert re.findall(r"(n\d): HTTP", up.said) == ["n2"]
+            assert (await client.bucket("b").get("k")).value.body == b"kept"
+            assert await up.ends(signal.SIGTERM) == 0

@@ -1,19 +1,33 @@
 """What `dynamo up` tells of moves."""
 
-from dataclasses import replace
+from msgspec.structs import replace
 
-from dynamo.commands.up_moves import PROGRESS_S, MoveLines, Moving, Share, Wait
+from dynamo.commands.up_moves import PROGRESS_S, MoveLines
+from dynamo.core.moves.report import Majority, Move, MoveStatus, NodeShare, Wait
+
+
+def share(node, now, then):
+    sizes = dict.fromkeys(["bytes_now", "bytes_then", "incoming_bytes", "room_bytes"], 0)
+    return NodeShare(
+        node=node, zone="", weight=1, state="member", copies_now=now, copies_then=then, **sizes
+    )
 
 
 def report(**copies):
-    return Moving(
+    moving = sum(max(0, then - now) for now, then in copies.values())
+    return MoveStatus(
+        epoch=1,
         copies=256,
-        copies_moving=sum(max(0, then - now) for now, then in copies.values()),
+        copies_moving=moving,
         copies_done=0,
-        bytes_left=None,
+        bytes_left=0,
         left_s=None,
-        waits=(),
-        nodes=tuple(Share(node=n, copies_now=a, copies_then=b) for n, (a, b) in copies.items()),
+        waiting=[],
+        waits=[],
+        majority=Majority(needed=1, reached=1),
+        zones_shared=[],
+        moves=[Move(partition=p, from_=["n1"], to=["n2"], done=0) for p in range(moving)],
+        nodes=[share(node, *both) for node, both in copies.items()],
     )
 
 
@@ -26,7 +40,9 @@ def test_a_move_is_told_once_then_its_progress_from_time_to_time_then_its_end():
     lines = MoveLines()
     assert lines.after(BEFORE, 0) == []
     assert "128 of 256" in lines.after(DURING, 0)[0]
-    further = replace(DURING, copies_done=70, waits=(Wait(node="n1", partitions=58),))
+    further = replace(
+        DURING, copies_done=70, copies_moving=58, waits=[Wait(node="n1", partitions=58, reason="")]
+    )
     assert lines.after(further, PROGRESS_S / 2) == []
     [progress] = lines.after(further, PROGRESS_S)
     assert "70 of 128" in progress
