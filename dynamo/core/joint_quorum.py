@@ -6,7 +6,9 @@ miss a write of the other (`core/cluster/placement.py` has the proof).
 
     old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
 
-A node in both sets counts in both. A stand-in counts where the node that it replaces does.
+A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
+are too few stand-ins for a set, a sloppy quorum needs those of its places that are filled, and W
+nodes in all. So any W nodes take a sloppy write, as when nothing moves.
 
 The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
 of s nodes needs the same share of them, R * s / N rounded up. Since R + W > N, two such quorums
@@ -31,18 +33,22 @@ Sets = Sequence[Set[NodeId]]
 
 
 class JointWriteTally(WriteTally):
-    """Counts the copies of a write in each set, and in all together."""
+    """Counts the copies of a write in each set, and in all together. `asked_all` comes first."""
 
-    __slots__ = ("_parts",)
+    __slots__ = ("_parts", "_sets")
 
     def __init__(self, quorum: WriteQuorum, sets: Sets) -> None:
         super().__init__(quorum)
-        self._parts = [(nodes, WriteTally(_write_quorum(quorum, len(nodes)))) for nodes in sets]
+        self._sets = sets
+        self._parts: list[tuple[Set[str], WriteTally]] = []
 
     def _of(self, place: str) -> Iterator[WriteTally]:
         return (tally for nodes, tally in self._parts if place in nodes)
 
     def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
+        slots, quorum = [*slots], self._quorum
+        for nodes, most in _counted(self._sets, slots, sloppy=quorum.sloppy and not quorum.pw):
+            self._parts.append((nodes, WriteTally(_write_quorum(quorum, len(nodes), most))))
         for node, stands_in_for in slots:
             self.asked(primary=stands_in_for is None, place=stands_in_for or node)
 
@@ -82,22 +88,24 @@ class JointReadTally(ReadTally):
     It never decides alone that the key is nowhere: the new set may have taken writes by itself.
     """
 
-    __slots__ = ("_is_found", "_old", "_parts")
+    __slots__ = ("_is_found", "_old", "_parts", "_sets", "_wanted")
 
     def __init__(self, quorum: ReadQuorum, sets: Sets) -> None:
-        answers = replace(quorum, notfound_ok=True, basic_quorum=False)
-        super().__init__(answers)
-        self._parts = [
-            (nodes, ReadTally(_read_quorum(quorum if i == 0 else answers, len(nodes))))
-            for i, nodes in enumerate(sets)
-        ]
-        self._old = self._parts[0][1]
+        super().__init__(replace(quorum, notfound_ok=True, basic_quorum=False))
+        self._wanted = quorum
+        self._sets = sets
+        self._parts: list[tuple[Set[str], ReadTally]] = []
         self._is_found = False
 
     def _of(self, place: str) -> Iterator[ReadTally]:
         return (tally for nodes, tally in self._parts if place in nodes)
 
     def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
+        slots, wanted = [*slots], self._wanted
+        for nodes, most in _counted(self._sets, slots, sloppy=wanted.sloppy and not wanted.pr):
+            quorum = self._quorum if self._parts else wanted
+            self._parts.append((nodes, ReadTally(_read_quorum(quorum, len(nodes), most))))
+        self._old = self._parts[0][1]
         for node, stands_in_for in slots:
             self.asked(primary=stands_in_for is None, place=stands_in_for or node)
 
@@ -166,30 +174,41 @@ def read_tally(quorum: ReadQuorum, sets: Sets) -> ReadTally:
     return JointReadTally(quorum, sets) if sets else ReadTally(quorum)
 
 
+def _counted(
+    sets: Sets, slots: Iterable[tuple[str, str | None]], *, sloppy: bool
+) -> list[tuple[Set[str], int]]:
+    """The sets that need a quorum, each with the most answers that it can ask for."""
+    places = {stands_in_for or node for node, stands_in_for in slots}
+    if not sloppy or not places:
+        return [(nodes, len(nodes)) for nodes in sets]
+    reached: list[Set[str]] = [nodes for nodes in sets if nodes & places] or [places]
+    return [(nodes, len(nodes & places)) for nodes in reached]
+
+
 def _joined(verdicts: list[Verdict]) -> Verdict:
     if Verdict.LOST in verdicts:
         return Verdict.LOST
     return Verdict.PENDING if Verdict.PENDING in verdicts else Verdict.MET
 
 
-def _write_quorum(quorum: WriteQuorum, nodes: int) -> WriteQuorum:
+def _write_quorum(quorum: WriteQuorum, nodes: int, most: int) -> WriteQuorum:
     return replace(
         quorum,
         n=nodes,
-        w=share_of(quorum.w, nodes, quorum.n),
+        w=min(share_of(quorum.w, nodes, quorum.n), most),
         pw=share_of(quorum.pw, nodes, quorum.n),
-        dw=share_of(quorum.dw, nodes, quorum.n),
-        node_confirms=share_of(quorum.node_confirms, nodes, quorum.n),
+        dw=min(share_of(quorum.dw, nodes, quorum.n), most),
+        node_confirms=min(share_of(quorum.node_confirms, nodes, quorum.n), most),
     )
 
 
-def _read_quorum(quorum: ReadQuorum, nodes: int) -> ReadQuorum:
+def _read_quorum(quorum: ReadQuorum, nodes: int, most: int) -> ReadQuorum:
     return replace(
         quorum,
         n=nodes,
-        r=share_of(quorum.r, nodes, quorum.n),
+        r=min(share_of(quorum.r, nodes, quorum.n), most),
         pr=share_of(quorum.pr, nodes, quorum.n),
-        node_confirms=share_of(quorum.node_confirms, nodes, quorum.n),
+        node_confirms=min(share_of(quorum.node_confirms, nodes, quorum.n), most),
     )
 
 

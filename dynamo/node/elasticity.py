@@ -43,6 +43,7 @@ class Elasticity:
         voter: votes on placements.
         copying: copies partitions to this node.
         leaving: empties this node.
+        surveys: asks all nodes how far they are.
         plans: changes the members.
     """
 
@@ -83,16 +84,16 @@ class Elasticity:
             take_writes=take_writes,
             call_timeout_s=timeout_s,
         )
-        self._surveys = Surveys(view, send, self._progress)
+        self.surveys = Surveys(view, send, self._progress)
         proposer = Proposer(view, self.voter, send, publisher, rng)
-        self.plans = Plans(self._surveys, proposer)
+        self.plans = Plans(self.surveys, proposer)
         self.parts: list[Part] = [
             self.voter,
             self.copying,
             self.leaving,
-            self._surveys,
+            self.surveys,
             self.plans,
-            Steering(view, self._surveys, proposer, clock_s),
+            Steering(view, self.surveys, proposer, clock_s),
             Inventory(
                 stores.trees,
                 pacer,
@@ -124,7 +125,7 @@ class Elasticity:
         Raises:
             DynamoError: it cannot be stored.
         """
-        view, told = self._view, await self._surveys.ask_all()
+        view, told = self._view, await self.surveys.ask_all()
         if view.ring.placement is not None or any(said.epoch for said in told.values()):
             return
         members = {

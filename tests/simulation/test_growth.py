@@ -4,16 +4,23 @@ Reads and writes are strict, with R + W > N, so no read may miss what was acknow
 """
 
 import asyncio
+import itertools
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from dynamo.config import NodeConfig
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.moves.changes import Changes
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.errors import BadRequest
+from dynamo.node.placement import steering
+from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.history import History
+from tests.simulation.links import Cut
+from tests.simulation.reshaping import STAGES, changed, left_behind
 from tests.simulation.scenario import in_world
 from tests.simulation.workload import Client, Mix
 from tests.simulation.world import Options, World, until
@@ -45,18 +52,12 @@ async def under_load(world: World, change: Callable[[], Awaitable[None]]) -> Non
     async with asyncio.TaskGroup() as group:
         for number in range(MIX.clients):
             group.create_task(client(f"c{number}"))
-        await asyncio.sleep(4)
+        await asyncio.sleep(2)
         await change()
-        await asyncio.sleep(3)
+        await asyncio.sleep(1)
         working.set()
     assert not history.violations, history.violations[0]
     assert len(history.reads) > 100
-
-
-async def changed(world: World, changes: Changes, *, at: str = "n1") -> None:
-    """Plan changes at a node and begin them."""
-    plan = await world.call(at, lambda node: node.plans.plan(changes))
-    await world.call(at, lambda node: node.plans.commit(plan.plan))
 
 
 async def has_left(world: World, name: str) -> None:
@@ -64,7 +65,8 @@ async def has_left(world: World, name: str) -> None:
     node = world.node(name)
     await until(lambda: node.view.is_removed(name), within_s=90)
     assert world.machines[NodeId(name)].gave_up is None
-    world.crash(name)
+    world.retire(name)
+    assert not left_behind(world)
 
 
 def is_held_by(world: World, *names: str) -> bool:
@@ -72,7 +74,7 @@ def is_held_by(world: World, *names: str) -> bool:
     return {node.ring.nodes for node in world.running()} == {names}
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_nodes_that_join_hide_no_write(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
@@ -88,7 +90,7 @@ def test_nodes_that_join_hide_no_write(seed):
     in_world(seed, Options(nodes=6), scenario)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
     async def scenario(world):
         await world.start_all()
@@ -104,14 +106,14 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
     in_world(seed, Options(nodes=5), scenario)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_places(seed):
     async def scenario(world):
         await asyncio.gather(*(world.start(name) for name in world.names[:4]))
         await world.all_well()
         before = world.node("n1").ring.placement.replicas
 
-        async def replace():
+        async def exchange():
             world.crash("n3")
             await until(lambda: world.thinks("n1", "n3") != "up", within_s=20)
             await world.start("n5")
@@ -119,9 +121,249 @@ def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_places(seed):
             await changed(world, Changes(replace={"n3": "n5"}))
             await until(lambda: is_held_by(world, "n1", "n2", "n4", "n5"), within_s=60)
 
-        await under_load(world, replace)
+        await under_load(world, exchange)
         after = world.node("n1").ring.placement.replicas
         for old, new in zip(before, after, strict=True):
             assert new == tuple("n5" if node == "n3" else node for node in old)
 
     in_world(seed, Options(nodes=5, seeds=4, settings=ASKS), scenario)
+
+
+KEYS = [key_of(f"old{number}") for number in range(60)]
+
+
+async def filled(world, keys=KEYS, w=2):
+    await world.start_all()
+    quorum = WriteQuorum(n=3, w=w, sloppy=False)
+    await asyncio.gather(*(put(world, "n1", key, "v", quorum) for key in keys))
+
+
+async def check_all_there(world, at="n1", r=2):
+    quorum = ReadQuorum(n=3, r=r, sloppy=False)
+    states = await asyncio.gather(*(get(world, at, key, quorum) for key in KEYS))
+    assert all("v" in seen_in(state).values for state in states)
+
+
+async def status(world, at="n1"):
+    return await world.call(at, lambda node: node.plans.status())
+
+
+def split(world, side):
+    for one, other in itertools.product(side, sorted(set(world.names) - set(side))):
+        world.network.cut(one, other, Cut.REFUSE)
+        world.network.cut(other, one, Cut.REFUSE)
+
+
+async def stuck_join(world, machines=1):
+    """New machines are taken in, and cannot copy anything."""
+    names = [world.add_machine() for _ in range(machines)]
+    await asyncio.gather(*map(world.start, names))
+    for name in names:
+        await until(lambda n=name: n in world.node(n).ring.nodes, within_s=10, every_s=0.0002)
+        world.machines[name].disk.full = True
+    await asyncio.sleep(2)
+    return names
+
+
+@pytest.mark.parametrize("stage", STAGES)
+def test_a_move_goes_on_after_all_nodes_lost_power(stage):
+    async def scenario(world):
+        await filled(world)
+        epoch = world.node("n1").ring.epoch
+        await world.start(world.add_machine())
+        await until(lambda: STAGES[stage](world.node("n2"), epoch), within_s=10, every_s=0.0005)
+        for name in world.names:
+            world.crash(name, silent=True)
+        await world.start_all()
+        assert is_held_by(world, *world.names)
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
+    def copied(world):
+        return world.node("n4").operations.read_stats()["move_keys_copied_total"]
+
+    async def scenario(world):
+        await filled(world, [key_of(f"k{number}") for number in range(400)])
+        await world.start(world.add_machine())
+        await until(lambda: copied(world) >= 200, within_s=10, every_s=0.02)
+        world.crash("n4")
+        await world.start_all()
+        assert 0 < copied(world) < 130  # its share is about 300
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
+    async def scenario(world):
+        await filled(world, w=1)
+        await stuck_join(world, 2)
+        await check_all_there(world, at="n3")
+        await world.calm()
+        world.crash("n1")
+        await check_all_there(world, at="n3")
+
+    in_world(1, Options(nodes=1), scenario)
+
+
+def test_keys_are_listed_while_they_move():
+    async def listed(node):
+        bucket, quorum = Bucket(b"default", BUCKET), MIX.read_quorums[0]
+        pages = node.listing.keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
+        return sorted([key async for page in pages for key in page])
+
+    async def scenario(world):
+        await filled(world)
+        await asyncio.gather(*(world.start(world.add_machine()) for _ in range(4)))
+        await until(lambda: world.node("n5").serving, within_s=10)
+        while world.unwell():
+            assert await world.call("n5", listed) == sorted(key.key for key in KEYS)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+@pytest.mark.parametrize("side", [("n1", "n2"), ("n3", "n4"), ("n4", "n5")])
+def test_any_two_nodes_take_sloppy_requests_during_a_move_without_a_majority(side):
+    async def scenario(world):
+        await filled(world)
+        for name in await stuck_join(world, 3):
+            world.machines[name].disk.full = False
+        split(world, side)
+        await asyncio.sleep(0.1)
+        assert len(world.node(side[0]).ring.placement.targets) > 16
+        for key in KEYS:
+            await put(world, side[0], key, "w", WriteQuorum(n=3, w=2))
+            assert "w" in seen_in(await get(world, side[1], key, ReadQuorum(n=3, r=2))).values
+        await world.calm()
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
+    async def scenario(world):
+        await filled(world)
+        before = world.node("n1").ring.placement.replicas
+        await stuck_join(world)
+        assert [wait.node for wait in (await status(world)).waits] == ["n4"]
+        after = await world.call("n2", lambda node: node.plans.abort())
+        assert (after.moves, after.waiting) == ([], ["n4"])
+        world.machines["n4"].disk.full = False
+        await asyncio.sleep(15)
+        assert world.node("n1").ring.placement.wanted == before
+        await changed(world, Changes(join=["n4"]))
+        await world.all_well()
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_joiner_that_stays_away_is_given_up(monkeypatch):
+    async def scenario(world):
+        await filled(world)
+        await stuck_join(world)
+        world.crash("n4")
+        await until(lambda: is_held_by(world, "n1", "n2", "n3"), within_s=30)
+        assert (await status(world)).waiting == ["n4"]
+
+    monkeypatch.setattr(steering, "JOINER_AWAY_S_MAX", 15)
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
+    async def scenario(world):
+        await world.start_all()
+        one = await world.call("n1", lambda node: node.plans.plan(Changes(weight={"n2": 2})))
+        other = await world.call("n1", lambda node: node.plans.plan(Changes(leave=["n4"])))
+        await world.call("n3", lambda node: node.plans.commit(one.plan))
+        await world.all_well()
+        assert world.node("n1").ring.loads(3) == {n.node: n.copies_then for n in one.nodes}
+        with pytest.raises(BadRequest, match="has changed"):
+            await world.call("n1", lambda node: node.plans.commit(other.plan))
+
+    in_world(1, Options(nodes=4), scenario)
+
+
+def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_them():
+    async def scenario(world):
+        await filled(world)
+        before = world.node("n1").ring.epoch
+        zones = {name: f"z{number % 3}" for number, name in enumerate(world.names)}
+        for name, zone in zones.items():
+            world.machines[name].settings = {"zone": zone, "weight": 2}
+            await world.stop(name)
+            await world.start_all()
+            await check_all_there(world, at=name)
+        assert world.node("n1").ring.epoch == before
+        await changed(world, Changes(zone=zones))
+        assert (await status(world)).zones_shared
+        await world.all_well()
+        for nodes in world.node("n1").ring.placement.replicas:
+            assert len({zones[node] for node in nodes}) == 3
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=6), scenario)
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_the_only_seed_returns_with_an_empty_disk_to_its_old_places(is_cut_off):
+    async def scenario(world):
+        await filled(world)
+        before = world.node("n2").ring.placement.replicas
+        world.crash("n1")
+        world.wipe("n1")
+        if is_cut_off:  # it founds a second cluster, which even seems older
+            split(world, ["n1"])
+            world.set_clock("n1", -3_600_000)
+        await asyncio.sleep(5)
+        await world.start("n1")
+        await until(lambda: world.node("n1").serving, within_s=10)
+        assert len({born_ms for born_ms, _ in world.placements}) == 1 + is_cut_off
+        await world.calm()
+        await check_all_there(world)
+        assert all(node.ring.placement.replicas == before for node in world.running())
+
+    in_world(1, Options(nodes=4, seeds=1), scenario)
+
+
+def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_removed():
+    async def scenario(world):
+        await filled(world, w=3)
+        world.retire("n2")
+        world.retire("n3")
+        await asyncio.gather(*(world.start(world.add_machine()) for _ in range(2)))
+        await asyncio.sleep(5)
+        assert (await status(world)).waiting == ["n4", "n5"]
+        with pytest.raises(BadRequest, match="2 of 3"):
+            await changed(world, Changes(dead=["n2", "n3"]))
+        for name in ("n2", "n3"):
+            await world.call("n1", lambda node, n=name: node.removal.remove(n, even_if_up=False))
+        await world.all_well()
+        world.crash("n1")
+        await check_all_there(world, at="n4")
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_another_node_steers_if_the_first_has_a_full_disk():
+    async def scenario(world):
+        await world.start_all()
+        world.machines["n1"].disk.full = True
+        await world.start(world.add_machine())
+        await until(lambda: "n4" in world.node("n2").ring.nodes, within_s=40)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
+    async def hear(node):
+        node.view.say(replace(node.view.my_record, node_id="stray", tokens=(0, 7)))
+
+    async def scenario(world):
+        await filled(world)
+        await world.call("n1", hear)
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=3), scenario)

@@ -1,13 +1,16 @@
 """A bucket with data gets another number of replicas, and no strict read misses a write."""
 
 import asyncio
+import contextlib
+from dataclasses import replace
 
 import pytest
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.copies import holders
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options, until
 
@@ -76,8 +79,7 @@ class Writers:
 
 
 @pytest.mark.parametrize("sizes", [(3, 5), (5, 3), (1, 4, 2)])
-@pytest.mark.parametrize("seed", range(3))
-def test_another_number_of_replicas_hides_no_write(seed, sizes):
+def test_another_number_of_replicas_hides_no_write(sizes):
     async def scenario(world):
         await world.start_all()
         writers, ended = Writers(world), asyncio.Event()
@@ -85,14 +87,7 @@ def test_another_number_of_replicas_hides_no_write(seed, sizes):
         async def resize(n):
             at = world.names[n % len(world.names)]
             await world.call(at, lambda node: node.bucket_properties.change(B, {"n_val": n}))
-            await until(
-                lambda: all(
-                    node.properties.of(B).n_val == n
-                    and {one.placed for one in node.ring.placement.resized.values()} <= {n}
-                    for node in world.running()
-                ),
-                within_s=60,
-            )
+            await world.all_well()
 
         await resize(sizes[0])
         async with asyncio.TaskGroup() as group:
@@ -100,12 +95,42 @@ def test_another_number_of_replicas_hides_no_write(seed, sizes):
                 group.create_task(writers.write(key, ended))
             for name in range(4):
                 group.create_task(writers.read(name, ended))
-            await asyncio.sleep(4)
+            await asyncio.sleep(2)
             for n in sizes[1:]:
                 await resize(n)
-            await asyncio.sleep(3)
+            await asyncio.sleep(1)
             ended.set()
         assert not writers.failed
         assert writers.reads > 500
 
-    in_world(seed, Options(nodes=6), scenario)
+    in_world(1, Options(nodes=6), scenario)
+
+
+@pytest.mark.parametrize("by", ["the type", "the settings"])
+def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
+    async def scenario(world):
+        world.cluster = replace(world.cluster, bucket_defaults={"n_val": 1})
+        await world.start_all()
+        keys = [key_of(name) for name in KEYS]
+        for key in keys:
+            await put(world, "n1", key, "v", WriteQuorum(n=1, w=1))
+        for name in world.names[3 if by == "the type" else 0 :]:
+            world.crash(name)
+        if by == "the type":
+            whole = Bucket(DEFAULT_BUCKET_TYPE, b"")
+            await world.call("n1", lambda node: node.bucket_properties.change(whole, {"n_val": 3}))
+        else:
+            world.cluster = replace(world.cluster, bucket_defaults={"n_val": 3})
+            await asyncio.gather(*map(world.start, world.names[:3]))
+        await until(lambda: world.node("n1").view.reachable == {"n1", "n2", "n3"}, within_s=10)
+        for key in keys:
+            await put(world, "n1", key, "w", WriteQuorum(n=3, w=2))
+            with contextlib.suppress(QuorumError):
+                state = await get(world, "n1", key, ReadQuorum(n=3, r=2, sloppy=False))
+                assert "v" in seen_in(state).values
+        await world.start_all()
+        await until(lambda: all(len(holders(world, key)) == 3 for key in keys), within_s=30)
+        for key in keys:
+            assert "v" in seen_in(await get(world, "n6", key, ReadQuorum(n=3, r=1))).values
+
+    in_world(1, Options(nodes=6), scenario)

@@ -147,7 +147,9 @@ class ClusterView:
         if now is not None and not now.born_ms and not now.is_of_tokens:
             return
         old = placement_of_tokens(self.membership.all(), self.ring.partitions)
-        if old is not None and (now is None or old.to_fact() != now.to_fact()):
+        if old is None or (now is not None and old.to_fact() == now.to_fact()):
+            return
+        if now is None or now.is_of_tokens or old.to_fact() > now.to_fact():
             self._apply(old)
 
     def placement_is_stored(self, placement: Placement) -> None:

@@ -236,7 +236,7 @@ class OwnRecord(Part):
             return
         if now.state is MemberState.REMOVED:
             self.removed = True
-            log.warning("this node was removed from the cluster")
+            log.info("this node is no member of the cluster any more")
             return
         since_s = self._clock_s() - self._corrected_s
         if since_s < self._correction_pause_s:

@@ -29,7 +29,7 @@ BUSY_S_PER_NODE: Final = 0.01
 """Pause between two surveys while something is under way: at most 100 answers a second."""
 
 IDLE_S: Final = 10.0
-"""The same while nothing is, and for the deputies."""
+"""The same while nothing is. The first deputy waits twice as long, the second four times."""
 
 DEPUTIES: Final = 2
 
@@ -61,6 +61,7 @@ class Steering(Part):
         self._stranger_came_s = -math.inf
         self._joiners_seen_s: dict[NodeId, float] = {}
         self._changed_s = self._surveyed_s = clock_s()
+        self._is_steering = False
         self._news = asyncio.Event()
         view.on_placement.append(self._on_placement)
         view.on_change.append(lambda _fact: self._news.set())
@@ -81,14 +82,16 @@ class Steering(Part):
         is_busy = placement is not None and bool(placement.targets)
         if placement is not None and self._has_turn(placement):
             self._surveyed_s = self._clock_s()
-            is_busy = await self._steer(await self._surveys.take())
+            is_busy = self._is_steering = await self._steer(await self._surveys.take())
         if not is_busy:
             await woken(self._news, IDLE_S)
 
     def _has_turn(self, placement: Placement) -> bool:
         first = sorted(placement.voters & self._view.reachable)[: 1 + DEPUTIES]
         idle_s = self._clock_s() - max(self._changed_s, self._surveyed_s)
-        return self._view.me in first and idle_s >= first.index(self._view.me) * 2 * IDLE_S
+        if self._view.me not in first:
+            return False
+        return self._is_steering or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
     async def _steer(self, survey: Survey) -> bool:
         """Returns whether more will be due soon."""

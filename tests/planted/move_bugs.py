@@ -1,0 +1,100 @@
+"""Mistakes in moves. Each leaves out one part of the rule (`core/cluster/placement.py`)."""
+
+import contextlib
+
+from dynamo.core.cluster.facts import PLACEMENT
+from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.moves.agreement import Promises
+from dynamo.core.moves.survey import Survey
+from dynamo.errors import PlacementAhead, PlacementPassed
+from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.placement import voter
+from dynamo.node.placement.copying import Copying
+from dynamo.node.placement.epochs import Epochs
+from dynamo.node.placement.leaving import Leaving
+from dynamo.node.requests import reads, writes
+from dynamo.node.requests.writer import Writer
+from dynamo.storage.hints.hints import HintStore
+from tests.planted.replacing import replaced
+
+
+def _ignores(refusal):
+    def wrong(right):
+        def check(*arguments):
+            with contextlib.suppress(refusal):
+                right(*arguments)
+
+        return check
+
+    return replaced(Epochs, "check", wrong)
+
+
+def replicas_do_not_refuse():
+    return _ignores(PlacementPassed)
+
+
+def a_replica_behind_answers_without_learning():
+    return _ignores(PlacementAhead)
+
+
+def reads_ask_only_the_old_set():
+    return replaced(reads, "read_tally", lambda right: lambda quorum, sets: right(quorum, sets[:1]))
+
+
+def the_switch_does_not_wait():
+    return replaced(Survey, "behind", lambda _: lambda survey, partition: [])
+
+
+def only_one_old_replica_is_compared():
+    return replaced(Copying, "_sources", lambda right: lambda *arguments: right(*arguments)[:1])
+
+
+def the_stage_is_not_on_disk():
+    def wrong(right):
+        def commit(memory, fact, on_commit):
+            if fact.name[:1] != PLACEMENT or decode_placement(fact).epoch == 1:
+                return right(memory, fact, on_commit)
+            for stored in memory.on_stored:
+                stored(fact)
+            return on_commit(None)
+
+        return commit
+
+    return replaced(FactMemory, "_commit", wrong)
+
+
+def a_refused_write_keeps_its_answers():
+    earlier = {}
+
+    def wrong(right):
+        def write(writer, put, *arguments):
+            anew = right(writer, put, *arguments)
+            for _ in range(earlier[put.value].acks if put.value in earlier else 0):
+                anew._tally.asked(primary=True)
+                anew._tally.stored(primary=True)
+            earlier[put.value] = anew
+            return anew
+
+        return write
+
+    return replaced(Writer, "_write", wrong)
+
+
+def a_stand_in_replaces_a_refusal():
+    return replaced(writes, "is_passed", lambda _: lambda reply: False)
+
+
+def a_promise_is_forgotten():
+    return replaced(voter, "encode_promises", lambda right: lambda promises: right(Promises()))
+
+
+@contextlib.contextmanager
+def a_leaver_ends_with_hints():
+    async def nothing(leaving):
+        pass
+
+    with (
+        replaced(HintStore, "is_empty", lambda _: True),
+        replaced(Leaving, "_pass_hints_on", lambda _: nothing),
+    ):
+        yield

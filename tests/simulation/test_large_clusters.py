@@ -1,0 +1,84 @@
+"""A hundred nodes are born, agree, and lose and gain members, at a level cost per node."""
+
+import asyncio
+
+import pytest
+
+from dynamo.core.moves.changes import Changes
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.asking import get, key_of, put, seen_in
+from tests.simulation.reshaping import changed
+from tests.simulation.scenario import in_world
+from tests.simulation.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(50)]
+
+
+async def born(world):
+    await asyncio.gather(*map(world.start, world.names))
+    await settled(world)
+
+
+async def settled(world):
+    await until(
+        lambda: (
+            len(world.views()) == 1
+            and all(node.serving for node in world.running())
+            and not world.unwell()
+        ),
+        within_s=60,
+        every_s=0.5,
+    )
+
+
+async def requests_per_s(world):
+    """What the median node sends at rest."""
+    before = [node.links.peers.requests_out for node in world.running()]
+    await asyncio.sleep(2)
+    sent = [
+        n.links.peers.requests_out - was for n, was in zip(world.running(), before, strict=True)
+    ]
+    return sorted(sent)[len(sent) // 2] / 2
+
+
+def test_a_hundred_nodes_are_born_and_lose_and_gain_members():
+    async def few(world):
+        await born(world)
+        return await requests_per_s(world)
+
+    async def hundred(world):
+        await born(world)
+        assert len(world.node("n1").ring.nodes) == 100
+        cost = await requests_per_s(world)
+        await asyncio.gather(*(put(world, "n9", key, "v", WriteQuorum(n=3, w=2)) for key in KEYS))
+        world.retire("n50")
+        await changed(world, Changes(dead=["n50"], leave=["n60"]))
+        await asyncio.gather(*(world.start(world.add_machine()) for _ in range(3)))
+        await until(lambda: world.node("n1").view.is_removed("n60"), within_s=60)
+        world.retire("n60")
+        await settled(world)
+        assert set(world.node("n77").ring.nodes) == set(world.names)
+        for key in KEYS:
+            state = await get(world, "n102", key, ReadQuorum(n=3, r=2, sloppy=False))
+            assert seen_in(state).values == {"v"}
+        return cost
+
+    of_17 = in_world(1, Options(nodes=17), few)
+    assert in_world(1, Options(nodes=100, partitions=256), hundred) <= 1.2 * of_17
+
+
+def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
+    async def scenario(world):
+        await born(world)
+        others = [name for name in world.names if name != "n7"]
+        changes = sum(node.links.heartbeats.changes for node in world.running())
+        await asyncio.sleep(4)
+        assert changes == sum(node.links.heartbeats.changes for node in world.running())
+        world.freeze("n7")
+        await until(lambda: all(world.thinks(n, "n7") != "up" for n in others), within_s=5)
+        world.thaw("n7")
+        await settled(world)
+
+    in_world(1, Options(nodes=20), scenario)

@@ -1,0 +1,230 @@
+"""Every part of the rule for moves is needed: without it, a story ends in a wrong answer.
+
+The orders of events are too rare to be drawn. So gossip, steering and repair are switched off, and
+each story says who hears of which placement. All partitions move from `OLD` to `NEW`.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.cluster.placement import first
+from dynamo.core.moves import transitions
+from dynamo.core.moves.changes import Changes
+from dynamo.core.moves.due import due
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DynamoError
+from dynamo.node import elasticity
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.placement.steering import Steering
+from tests.planted import move_bugs
+from tests.planted.replacing import replaced
+from tests.simulation.asking import get, key_of, put, seen_in
+from tests.simulation.copies import hints, primaries
+from tests.simulation.links import Cut, Weather
+from tests.simulation.reshaping import changed, left_behind
+from tests.simulation.scenario import in_world
+from tests.simulation.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+OLD, NEW, SLEEPER = ("n1", "n2", "n3"), ("n4", "n5", "n6"), "n7"
+KEY = key_of("k")
+NO_REPAIR = replace(Options().settings, anti_entropy=False, hinted_handoff=False, read_repair=False)
+EIGHT = Options(nodes=8, seeds=8, partitions=2, settings=NO_REPAIR, weather=Weather(spike_share=0))
+
+
+async def nothing(*arguments, **keywords):
+    pass
+
+
+def goes_wrong(story):
+    async def scenario(world):
+        await world.start_all()
+        with (
+            replaced(Gossip, "round", lambda _: nothing),
+            replaced(Gossip, "push", lambda _: nothing),
+        ):
+            return await story(world)
+
+    def founded(members, partitions, ns, born_ms):
+        return first(members, [OLD] * partitions)
+
+    with (
+        replaced(elasticity, "founded", lambda _: founded),
+        replaced(Steering, "_steer", lambda _: nothing),
+    ):
+        return in_world(1, EIGHT, scenario)
+
+
+def check_found(bug, story):
+    assert not goes_wrong(story)
+    with bug():
+        assert goes_wrong(story)
+
+
+async def tell(world, placement, names):
+    async def learn(node):
+        node.view.learn(placement.to_fact())
+
+    for name in names:
+        await world.call(name, learn)
+    await asyncio.sleep(0.5)
+
+
+async def move(world, *, also_to=()):
+    """The new replicas hear of the move, and of its end if that is due. Others hear no more."""
+    now = world.node("n4").ring.placement
+    await tell(world, transitions.moved(now, now.members, [NEW] * 2), [*NEW, *also_to])
+    survey = await world.call("n4", lambda node: node.elasticity.surveys.take())
+    if after := due(survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False):
+        await tell(world, after, NEW)
+
+
+def cut(world, some, others, how=Cut.REFUSE):
+    for one in some:
+        for other in others:
+            world.network.cut(one, other, how)
+            world.network.cut(other, one, how)
+
+
+async def write(world, at, *, sloppy=False):
+    await put(world, at, KEY, "v", WriteQuorum(n=3, w=2, sloppy=sloppy), timeout_s=1)
+
+
+async def misses(world, at):
+    """Whether a strict read is answered, and without the write."""
+    try:
+        return not seen_in(await get(world, at, KEY, ReadQuorum(n=3, r=2, sloppy=False))).values
+    except DynamoError:
+        return False
+
+
+def test_replicas_that_do_not_refuse_let_a_sleeper_read_the_old_set():
+    async def story(world):
+        await move(world)
+        await write(world, "n4")
+        return await misses(world, SLEEPER)
+
+    check_found(move_bugs.replicas_do_not_refuse, story)
+
+
+def test_reads_of_only_the_old_set_miss_a_write_after_the_switch():
+    async def story(world):
+        await move(world, also_to=[SLEEPER])
+        cut(world, [SLEEPER], NEW)
+        await write(world, "n4")
+        return await misses(world, SLEEPER)
+
+    check_found(move_bugs.reads_ask_only_the_old_set, story)
+
+
+def test_a_switch_that_does_not_wait_lets_empty_nodes_serve():
+    async def story(world):
+        await write(world, "n1")
+        cut(world, OLD, NEW)
+        await move(world)
+        return await misses(world, "n4")
+
+    check_found(move_bugs.the_switch_does_not_wait, story)
+
+
+def test_a_comparison_with_one_old_replica_misses_what_the_other_two_acknowledged():
+    async def story(world):
+        cut(world, ["n1"], ["n2"])
+        await asyncio.sleep(0.1)
+        await write(world, "n2")
+        await move(world)
+        return await misses(world, "n4")
+
+    check_found(move_bugs.only_one_old_replica_is_compared, story)
+
+
+def test_a_stage_that_is_not_on_disk_lets_the_old_set_serve_after_a_restart():
+    async def story(world):
+        await move(world)
+        await write(world, "n4")
+        cut(world, [*OLD, SLEEPER], NEW)
+        for name in OLD:
+            world.crash(name)
+        await asyncio.gather(*map(world.start, OLD))
+        await until(lambda: world.node("n1").view.reachable >= set(OLD), within_s=10)
+        return await misses(world, "n1")
+
+    check_found(move_bugs.the_stage_is_not_on_disk, story)
+
+
+def test_a_refused_write_that_keeps_its_answers_is_acknowledged_by_one_new_replica():
+    async def story(world):
+        await move(world)
+        cut(world, ["n1"], NEW, Cut.STALL)
+        cut(world, ["n4"], ["n5"])
+        world.loop.call_later(0.1, world.network.heal, "n1", "n4")
+        world.loop.call_later(0.1, world.network.heal, "n4", "n1")
+        try:
+            await write(world, "n1")
+        except DynamoError:
+            return False
+        return await misses(world, "n5")
+
+    check_found(move_bugs.a_refused_write_keeps_its_answers, story)
+
+
+def test_a_replica_that_answers_without_learning_takes_writes_after_it_was_compared():
+    async def story(world):
+        await move(world)
+        await write(world, "n1")
+        return await misses(world, "n4")
+
+    check_found(move_bugs.a_replica_behind_answers_without_learning, story)
+
+
+def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
+    async def story(world):
+        await move(world)
+        await write(world, "n1", sloppy=True)
+        return await misses(world, "n4")
+
+    check_found(move_bugs.a_stand_in_replaces_a_refusal, story)
+
+
+def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
+    async def story(world):
+        cut(world, ["n1"], world.names[2:])
+        await changed(world, Changes(weight={"n1": 2}), at="n1")
+        world.crash("n1")
+        world.crash("n2")
+        await until(lambda: world.thinks("n3", "n2") != "up", within_s=10)
+        await world.start("n2")
+        await until(lambda: world.thinks("n3", "n2") == "up", within_s=10)
+        with contextlib.suppress(DynamoError):
+            await changed(world, Changes(weight={"n3": 2}), at="n3")
+        return any(len(known) > 1 for known in world.placements.values())
+
+    check_found(move_bugs.a_promise_is_forgotten, story)
+
+
+def test_a_leaver_that_ends_with_hints_takes_the_only_copy_of_a_write_with_it():
+    async def is_lost(world):
+        await world.start_all()
+        key = next(
+            k for k in map(key_of, "abcdefghijkl") if "n5" not in primaries(world.node("n5"), k)
+        )
+        cut(world, ["n5"], world.names[:4])
+        await asyncio.sleep(1)
+        await put(world, "n5", key, "v", WriteQuorum(n=3, w=1))
+        await world.calm()
+        assert hints(world, key)
+        await changed(world, Changes(leave=["n5"]))
+        await until(lambda: world.node("n1").view.is_removed("n5"), within_s=60)
+        world.retire("n5")
+        state = await get(world, "n1", key, ReadQuorum(n=3, r=3))
+        assert bool(left_behind(world)) == (not seen_in(state).values)
+        return not seen_in(state).values
+
+    options = Options(nodes=5, settings=NO_REPAIR)
+    assert not in_world(1, options, is_lost)
+    with move_bugs.a_leaver_ends_with_hints():
+        assert in_world(1, options, is_lost)
