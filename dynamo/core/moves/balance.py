@@ -4,7 +4,7 @@ Nodes and zones are numbers here. A row is the list of nodes that hold one parti
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from math import ceil, floor
 from operator import gt, lt
@@ -160,21 +160,15 @@ class Prefix:
         """Bring the loads as close to their bounds as takeovers can."""
         if not any(map(lt, self.loads, self.least)) and not any(map(gt, self.loads, self.most)):
             return
-        held: list[dict[int, None]] = [{} for _ in self.loads]
-        for partition, row in enumerate(self.rows):
-            for node in row[: self.k]:
-                held[node][partition] = None
+        held = _Holdings(self)
         for bounds in self.most, self.least:
             while chain := self._chain(held, bounds):
                 for taker, partition, holder in chain:
+                    held.remove(partition)
                     self.take(taker, partition, holder)
-                    held[taker][partition] = None
-                    if holder not in self.rows[partition][: self.k]:
-                        del held[holder][partition]
+                    held.add(partition)
 
-    def _chain(
-        self, held: Sequence[Iterable[int]], bounds: Sequence[int]
-    ) -> list[tuple[int, int, int]]:
+    def _chain(self, held: "_Holdings", bounds: Sequence[int]) -> list[tuple[int, int, int]]:
         """The shortest chain of takeovers from a node above its bound to one below, or [].
 
         Args:
@@ -182,14 +176,14 @@ class Prefix:
             bounds: of the loads.
 
         Returns:
-            taker, partition and holder of each takeover. No partition occurs twice, since a chain
-            with two takeovers in one row has a shortcut.
+            taker, partition and holder of each takeover. Two in one row do not get in each
+            other's way, since a chain with two such takeovers has a shortcut.
         """
         reached = [node for node, load in enumerate(self.loads) if load > bounds[node]]
         origin: dict[int, tuple[int, int]] = {}
         unreached = dict.fromkeys(n for n in range(self.nobody) if self.loads[n] <= bounds[n])
         for holder in reached:
-            for partition in held[holder]:
+            for partition in held.samples(holder):
                 # Either the next node of the row moves up, or any node joins the row.
                 for taker in self.rows[partition][self.k : self.k + 1] or list(unreached):
                     if taker in unreached and self.may_take(taker, partition, holder):
@@ -199,6 +193,40 @@ class Prefix:
                         del unreached[taker]
                         reached.append(taker)
         return []
+
+
+class _Holdings:
+    """The partitions of each node, by kind. Rows of one kind allow the same takeovers.
+
+    A few nodes have few kinds, so a search among them does not take longer with more partitions.
+    """
+
+    def __init__(self, table: Prefix) -> None:
+        self._rows, self._k = table.rows, table.k
+        self._held: list[dict[tuple[int, ...], dict[int, None]]] = [{} for _ in table.loads]
+        for partition in range(len(self._rows)):
+            self.add(partition)
+
+    def samples(self, node: int) -> Iterator[int]:
+        """One partition of each kind that a node holds."""
+        return (next(iter(partitions)) for partitions in self._held[node].values())
+
+    def add(self, partition: int) -> None:
+        kind = self._kind(partition)
+        for node in kind[: self._k]:
+            self._held[node].setdefault(kind, {})[partition] = None
+
+    def remove(self, partition: int) -> None:
+        kind = self._kind(partition)
+        for node in set(kind[: self._k]):
+            del self._held[node][kind][partition]
+            if not self._held[node][kind]:
+                del self._held[node][kind]
+
+    def _kind(self, partition: int) -> tuple[int, ...]:
+        """The first k nodes of a row in any order, and the next one."""
+        row, k = self._rows[partition], self._k
+        return *sorted(row[:k]), *row[k : k + 1]
 
 
 def _chain_to(taker: int, origin: Mapping[int, tuple[int, int]]) -> list[tuple[int, int, int]]:

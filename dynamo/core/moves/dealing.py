@@ -1,21 +1,25 @@
 """Dealing partitions to nodes: who should hold each partition after any change of the members.
 
-Every partition has an explicit list of replicas. A change of members moves as few copies as
-possible, and the result depends only on the arguments, so all nodes compute the same one.
+Every partition has an explicit list of replicas. A change of members moves few copies besides those
+that must move. The result depends only on the arguments, so a plan is committed as it was shown.
 
 1. Each node has a fair share of the copies. Its load may be the whole number below or above.
 2. A copy on a node that left, or that breaks the rules, leaves an empty place.
-3. Nodes with too few copies take empty places, and places of nodes with too many.
+3. Nodes with too few copies take empty places first, then places of nodes with too many.
 4. Where no such step is left, a chain of them may help: A takes a place from B, which takes one
    from C. Breadth-first search finds the shortest chain, or that there is none.
 5. The same search reorders the lists until the first k places are shared fairly too, for each k.
 
 Each step and each chain brings a load closer to its bounds and none further away, so they end. The
 result is stable: dealt again, all loads are within their bounds or beyond the reach of any chain.
+
+A deal blocks the event loop. So if there are far more partitions than the members need, only the
+first ones are dealt, and the others repeat them.
 """
 
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from mmh3 import hash64
@@ -27,6 +31,14 @@ from dynamo.core.moves.balance import Prefix
 
 _CHOICES = 12
 """The places among which a node chooses. More of them spread the load of a lost node better."""
+
+_PERIOD_MIN = 1024
+_OWNED_MIN = 32
+"""The fewest partitions that are repeated, and how many of them the lightest node must own. Its
+load is then within 1 % of its share with three replicas."""
+
+_Place = tuple[int, int]
+"""A partition, and a position in its row."""
 
 
 class Share(NamedTuple):
@@ -61,7 +73,8 @@ def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) 
     zones = [zone_names.index(members[node].zone) for node in ids]
     numbers = {node: number for number, node in enumerate(ids)}
     nobody = len(ids)
-    rows = [[numbers.get(node, nobody) for node in dict.fromkeys(replicas)] for replicas in now]
+    period = _period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
+    rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
     _vacate(rows, Prefix(rows, weights, zones, copies))
     table = Prefix(rows, weights, zones, copies)
@@ -72,7 +85,14 @@ def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) 
         row[:] = spread_over_zones(row, zones.__getitem__)
     for k in range(copies - 1, 0, -1):
         Prefix(rows, weights, zones, k).balance()
-    return [tuple([ids[node] for node in row]) for row in rows]
+    return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
+
+
+def _period(now: Sequence[Replicas], length_min: int) -> Sequence[Replicas]:
+    """The first half, quarter, ... of the partitions, as long as the others repeat them."""
+    while (half := len(now) // 2) >= length_min and now[:half] == now[half:]:
+        now = now[:half]
+    return now
 
 
 def _vacate(rows: list[list[int]], table: Prefix) -> None:
@@ -107,48 +127,60 @@ def _staying(nodes: Iterable[int], table: Prefix) -> list[int]:
 def _hand_out(table: Prefix) -> None:
     """Let nodes with too few places take them from nobody and from nodes with too many."""
     company = _Company(table)
+    only_nobody = [len(table.rows)] * table.nobody + [0]
+    # In each round, nodes above the first bounds give places to nodes below the second.
     for above, below in (
+        (only_nobody, table.least),
         (table.most, table.least),
         (table.most, table.most),
         (table.least, table.least),
     ):
-        # Who has the smallest part of its share is first.
-        takers = sorted(
-            ((load + more) / table.shares[node], node)
-            for node, load in enumerate(table.loads[:-1])
-            for more in range(below[node] - load)
-        )
-        if not takers:
-            continue
-        places = deque(
-            sorted(
-                (
-                    (partition, place)
-                    for partition, row in enumerate(table.rows)
-                    for place, node in enumerate(row)
-                    if table.loads[node] > above[node]
-                ),
-                key=lambda place: hash64(b"%d %d" % place),
-            )
-        )
-        for _, taker in takers:
-            found: list[tuple[int, int]] = []
-            for _ in range(len(places)):
-                partition, place = places.popleft()
-                holder = table.rows[partition][place]
-                if table.loads[holder] <= above[holder]:
-                    continue
-                if table.may_take(taker, partition, holder):
-                    found.append((partition, place))
-                    if len(found) == _CHOICES:
-                        break
-                else:
-                    places.append((partition, place))
-            if found:
-                best = min(found, key=lambda place: company.cost(taker, *place))
-                found.remove(best)
-                places.extend(found)
-                company.take(taker, *best)
+        takers = _takers(table, below)
+        offered = _offered(table, above) if takers else deque()
+        unserved: set[int] = set()
+        for taker in takers:
+            if taker not in unserved and (choices := _choices(table, taker, offered, above)):
+                best = min(choices, key=partial(company.cost, taker))
+                offered.extend(place for place in choices if place != best)
+                company.take(taker, best)
+            else:
+                unserved.add(taker)
+
+
+def _takers(table: Prefix, bounds: Sequence[int]) -> list[int]:
+    """Each node once for each place that it lacks; first who has the least part of its share."""
+    turns = sorted(
+        (load / table.shares[node], node)
+        for node in range(table.nobody)
+        for load in range(table.loads[node], bounds[node])
+    )
+    return [node for _, node in turns]
+
+
+def _offered(table: Prefix, bounds: Sequence[int]) -> deque[_Place]:
+    """The places of the nodes above their bounds, shuffled in the same way on every node."""
+    places = [
+        (partition, place)
+        for partition, row in enumerate(table.rows)
+        for place, node in enumerate(row)
+        if table.loads[node] > bounds[node]
+    ]
+    return deque(sorted(places, key=lambda place: hash64(b"%d %d" % place)))
+
+
+def _choices(
+    table: Prefix, taker: int, offered: deque[_Place], bounds: Sequence[int]
+) -> list[_Place]:
+    """Remove the next few places that a node may take from those on offer."""
+    choices: list[_Place] = []
+    for _ in range(len(offered)):
+        partition, place = where = offered.popleft()
+        holder = table.rows[partition][place]
+        if table.loads[holder] > bounds[holder]:
+            (choices if table.may_take(taker, partition, holder) else offered).append(where)
+        if len(choices) == _CHOICES:
+            break
+    return choices
 
 
 class _Company:
@@ -166,7 +198,9 @@ class _Company:
                 for other in row:
                     shared[other] += 1
 
-    def cost(self, taker: int, partition: int, place: int) -> float:
+    def cost(self, taker: int, where: _Place) -> int:
+        """Lower if the taker is rarely in this position, and rarely with the nodes of this row."""
+        partition, place = where
         row = self._table.rows[partition]
         holder = row[place]
         at = self._at[place]
@@ -177,7 +211,9 @@ class _Company:
                 cost += shared[node]
         return cost
 
-    def take(self, taker: int, partition: int, place: int) -> None:
+    def take(self, taker: int, where: _Place) -> None:
+        """Put the taker in a place of the table."""
+        partition, place = where
         row = self._table.rows[partition]
         holder = row[place]
         self._table.take(taker, partition, holder)
