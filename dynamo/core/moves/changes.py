@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from typing import Annotated
 
 import msgspec
 
@@ -40,7 +41,7 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     dead: Sequence[NodeId] = ()
     weight: Mapping[NodeId, int] = msgspec.field(default_factory=dict)
     zone: Mapping[NodeId, str] = msgspec.field(default_factory=dict)
-    accept_loss: int = 0
+    accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
 class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -65,7 +66,7 @@ def planned(changes: Changes, survey: Survey) -> Placement:
         )
     members = _members_after(changes, survey, dead)
     if _only_replaces(changes, placement, members):
-        wanted = transitions.with_successors(placement, changes.replace)
+        wanted = transitions.with_successors(placement.wanted, changes.replace)
         after = transitions.moved(placement, members, wanted)
     else:
         after = transitions.dealt(placement, members, changes.replace)
@@ -84,10 +85,12 @@ def check_can_decide(survey: Survey) -> None:
     voters = survey.placement.voters
     if not survey.can_decide:
         silent = sorted(voters - survey.told.keys() - survey.removed)
+        wiped = sorted(node for node, remembers in survey.remembering.items() if not remembers)
+        besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""
         raise BadRequest(
             f"a change needs the votes of {len(voters) // 2 + 1} of {len(voters)} members, and"
-            f" {len(voters & survey.told.keys())} answer. Start {', '.join(silent)}, or use"
-            " `dynamo remove` on those that will never run again"
+            f" {sum(survey.remembering.values())} answer{besides}. Start {', '.join(silent)},"
+            " or use `dynamo remove` on those that will never run again"
         )
     if survey.placement.is_of_tokens:
         raise BadRequest("the members are still agreeing on their first placement: try again")
@@ -126,7 +129,7 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
         members[node] = members[node]._replace(state=state)
     for node, weight in changes.weight.items():
         if not 0 < weight <= WEIGHT_MAX:
-            raise BadRequest(f"the weight of {node} must be 1 to {WEIGHT_MAX}, got {weight}")
+            raise BadRequest(f"the weight of {node} must be 1 to {WEIGHT_MAX}, got {weight!s:.20}")
         members[node] = members[node]._replace(weight=weight)
     for node, zone in changes.zone.items():
         if len(zone) > ZONE_CHARS_MAX:

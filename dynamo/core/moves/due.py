@@ -33,8 +33,7 @@ def due(
     for node in overdue:
         if members[node].state is SeatState.STAYS:
             members[node] = members[node]._replace(state=SeatState.WAITS)
-    strangers = survey.strangers if may_admit else {}
-    joining = {node: seat for node, seat in strangers.items() if seat.state is SeatState.STAYS}
+    joining = survey.arriving if may_admit else {}
     if joining or _is_misdealt(placement, members):
         members = with_enough_staying(members | joining, placement.n_max)
         return transitions.dealt(placement, members)
@@ -47,7 +46,7 @@ def due(
         return transitions.resized(placement, members, following(placement.counts, n_vals))
 
     # A proposal that was left half way is decided now, not by surprise at the next change.
-    if members != placement.members or any(said.is_undecided for said in survey.told.values()):
+    if members != placement.members or survey.is_undecided:
         return transitions.seated(placement, members)
     return None
 

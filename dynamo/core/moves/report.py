@@ -6,6 +6,8 @@ estimates that take all copies for equally large.
 
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
+from statistics import median_low
 from typing import Final, Literal
 
 import msgspec
@@ -125,7 +127,7 @@ def status_of(survey: Survey) -> MoveStatus:
         ),
         zones_shared=_zones_shared(placement),
         moves=[_move(placement, partition, len(nodes)) for partition, nodes in behind.items()],
-        nodes=shares_of(placement, told),
+        nodes=_shares_ahead(survey),
     )
 
 
@@ -173,14 +175,25 @@ def without_live_copy(placement: Placement) -> int:
     return sum(gone.issuperset(nodes[:n]) for nodes in placement.replicas)
 
 
+def _shares_ahead(survey: Survey) -> list[NodeShare]:
+    """The part of each node, with the arrivals and removals that no placement has followed yet."""
+    arriving, members = survey.arriving, {**survey.placement.members}
+    for node in members.keys() & survey.removed:
+        members[node] = members[node]._replace(state=SeatState.GONE)
+    return [
+        msgspec.structs.replace(share, state="joining") if share.node in arriving else share
+        for share in shares_of(replace(survey.placement, members=members | arriving), survey.told)
+    ]
+
+
 def _incoming(placement: Placement) -> Counter[NodeId]:
     return Counter(node for p in placement.targets for node in placement.newcomers(p))
 
 
 def _copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
-    """The size of one copy, by the node with the smallest ones: others may hold leftovers."""
+    """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
     now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
-    return min((told[node].held_bytes // copies for node, copies in now.items()), default=0)
+    return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
 
 def _move(placement: Placement, partition: int, behind: int) -> Move:

@@ -37,8 +37,8 @@ class Progress:
     is_empty: bool = False
     is_undecided: bool = False
     facts: bytes = b""
-    held_bytes: int = 0
-    room_bytes: int = 0
+    held_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
 def encode_progress(progress: Progress) -> bytes:
@@ -99,19 +99,33 @@ class Survey:
         }
 
     @property
+    def arriving(self) -> dict[NodeId, Seat]:
+        """The strangers that are taken in without an operator's word."""
+        return {n: seat for n, seat in self.strangers.items() if seat.state is SeatState.STAYS}
+
+    @property
     def is_unanimous(self) -> bool:
         """Whether all know the same facts, so that nobody has newer properties or tokens."""
         return len({said.facts for said in self.told.values()}) == 1
 
     @property
+    def is_undecided(self) -> bool:
+        """Whether a node has accepted a placement to follow the current one."""
+        epoch = self.placement.epoch
+        return any(said.is_undecided and said.epoch == epoch for said in self.told.values())
+
+    @property
+    def remembering(self) -> dict[NodeId, bool]:
+        """For each voter that has answered, whether it still has the disk with its votes."""
+        return {
+            node: self.placement.remembers_votes(node, self.told[node].seat.voter)
+            for node in self.placement.voters & self.told.keys()
+        }
+
+    @property
     def can_decide(self) -> bool:
         """Whether enough voters have answered to decide the next placement."""
-        placement = self.placement
-        answered = {
-            node: placement.remembers_votes(node, self.told[node].seat.voter)
-            for node in placement.voters & self.told.keys()
-        }
-        return is_quorum(answered, placement.voters, self.removed)
+        return is_quorum(self.remembering, self.placement.voters, self.removed)
 
     def behind(self, partition: int) -> list[NodeId]:
         """The new replicas of a moving partition that are not known to have all of it."""

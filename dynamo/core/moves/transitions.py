@@ -56,18 +56,22 @@ def dealt(
         members: all from now on, including those that must give up what they hold.
         successors: by member, the node that takes its places.
     """
-    shares = _shares(members)
-    wanted = with_successors(placement, successors)
+    shares, wanted = _shares(members), [*placement.wanted]
+    # A move goes on only towards nodes that stay. A successor gets other places instead.
+    receivers = {*shares, *successors} - {*successors.values()}
     for partition in placement.targets:
-        newcomers = set(wanted[partition]).difference(placement.replicas[partition])
-        if not newcomers <= shares.keys():  # the old nodes keep their places if they can
+        if not receivers.issuperset(placement.newcomers(partition)):
             wanted[partition] = placement.replicas[partition]
-    return moved(placement, members, deal(wanted, shares, placement.n_max))
+    # A successor that serves already would have too many places, and give up copies that it has.
+    empty = {old: new for old, new in successors.items() if new not in placement.voters}
+    return moved(placement, members, deal(with_successors(wanted, empty), shares, placement.n_max))
 
 
-def with_successors(placement: Placement, successors: Mapping[NodeId, NodeId]) -> list[Replicas]:
-    """Who will hold each partition if some nodes take the places of others."""
-    return [tuple(successors.get(node, node) for node in nodes) for nodes in placement.wanted]
+def with_successors(
+    replicas: Sequence[Replicas], successors: Mapping[NodeId, NodeId]
+) -> list[Replicas]:
+    """Who holds each partition if some nodes take the places of others."""
+    return [tuple(successors.get(node, node) for node in nodes) for nodes in replicas]
 
 
 def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
@@ -128,7 +132,7 @@ def given_up(placement: Placement) -> Placement:
             members[node] = seat._replace(state=SeatState.STAYS)
         elif node in placement.joiners:
             members[node] = seat._replace(state=SeatState.WAITS)
-    return moved(placement, members, placement.replicas)
+    return moved(placement, members, [nodes[: placement.n_max] for nodes in placement.replicas])
 
 
 def _shares(members: Members) -> dict[NodeId, Share]:
