@@ -14,6 +14,8 @@ from dynamo.client.client import Client
 from dynamo.client.reports import checked
 from dynamo.commands.moves_printing import print_preview, print_status
 from dynamo.commands.printing import Exit, print_json
+from dynamo.core.cluster.placement import WEIGHT_MAX
+from dynamo.core.ids import is_node_id
 from dynamo.core.moves.report import MoveStatus, Preview
 
 TIMEOUT_S: Final = 30.0
@@ -23,22 +25,40 @@ _json_option = click.option("--json", "as_json", is_flag=True, help="Print the a
 
 
 def _names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
-    return [name.strip() for names in given for name in names.split(",")]
+    return [*map(_node, _listed(given))]
 
 
-def _pairs(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
+def _listed(given: Sequence[str]) -> list[str]:
+    return [item.strip() for items in given for item in items.split(",")]
+
+
+def _node(name: str) -> str:
+    if not is_node_id(name):
+        raise click.BadParameter(f"{name!r} is not the name of a node")
+    return name
+
+
+def _pairs(_ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, str]:
     pairs: dict[str, str] = {}
-    for pair in _names(ctx, option, given):
+    for pair in _listed(given):
         node, equals, value = pair.partition("=")
-        if not equals or node in pairs:
+        if not equals or node in pairs or not value.isprintable():
             raise click.BadParameter(f"needs {option.metavar} once for each node, got {pair!r}")
-        pairs[node] = value
+        pairs[_node(node)] = value
     return pairs
+
+
+def _successors(
+    ctx: click.Context, option: click.Parameter, given: Sequence[str]
+) -> dict[str, str]:
+    return {old: _node(new) for old, new in _pairs(ctx, option, given).items()}
 
 
 def _weights(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, int]:
     pairs = _pairs(ctx, option, given)
-    return {node: click.INT(weight, option, ctx) for node, weight in pairs.items()}
+    return {
+        node: click.IntRange(1, WEIGHT_MAX)(weight, option, ctx) for node, weight in pairs.items()
+    }
 
 
 @click.group()
@@ -66,7 +86,7 @@ Examples:
     "--replace",
     metavar="OLD=NEW",
     multiple=True,
-    callback=_pairs,
+    callback=_successors,
     help="NEW takes the places of OLD, which leaves, or counts as dead if it does not answer.",
 )
 @click.option(
@@ -118,7 +138,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 @click.option(
     "--wait-s",
     type=FiniteRange(min=0),
-    help="Wait at most so long until nothing moves and no node is leaving; exit with 5 otherwise.",
+    help="Wait at most so long until nothing moves, joins or leaves; exit with 5 otherwise.",
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:

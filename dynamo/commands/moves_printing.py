@@ -7,7 +7,7 @@ from rich.console import Console
 from rich.filesize import decimal
 
 from dynamo.commands.printing import table_of
-from dynamo.core.moves.report import MoveStatus, NodeShare, Preview
+from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 
@@ -35,7 +35,9 @@ def print_status(status: MoveStatus) -> None:
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
         notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
-    if waiting := ",".join(status.waiting):
+    if not status.moves and (leaving := ",".join(_in_state(status, "leaving"))):
+        notes.append(("leaving", f"{leaving}: until all new replicas have confirmed the copies"))
+    if waiting := ",".join(sorted({*status.waiting} - {*_in_state(status, "joining")})):
         notes.append(("not taken in", f"{waiting}: dynamo cluster change --join {waiting}"))
     if shared := status.zones_shared:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
@@ -64,17 +66,27 @@ def duration(seconds: float) -> str:
     return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
 
 
+def _in_state(status: MoveStatus, state: State) -> list[str]:
+    return [node.node for node in status.nodes if node.state == state]
+
+
 def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
     table = table_of("node", "state", "zone", "weight", "copies", "then", "data then", "room now")
     for node in nodes:
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
-        table.add_row(node.node, node.state, node.zone, *numbers, decimal(node.bytes_then), room)
+        zone = _shown(node.zone)
+        table.add_row(node.node, node.state, zone, *numbers, decimal(node.bytes_then), room)
     console = Console(markup=False, emoji=False, highlight=False, soft_wrap=True)
     console.print(headline)
     console.print(table)
     for label, note in (*_zones(nodes), *notes):
-        console.print(f"{label:<12}  {note}")
+        console.print(_shown(f"{label:<12}  {note}"))
+
+
+def _shown(text: str) -> str:
+    """A text with its control characters escaped, so that a terminal does not obey them."""
+    return text if text.isprintable() else repr(text)[1:-1]
 
 
 def _zones(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:

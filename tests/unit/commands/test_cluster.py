@@ -1,0 +1,145 @@
+"""Requests, output and exit status of `dynamo cluster`."""
+
+import asyncio
+import json
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.commands import cluster
+from dynamo.commands.moves_printing import duration
+from dynamo.commands.printing import Exit
+from dynamo.core.cluster.placement import SeatState
+from dynamo.core.moves.changes import Changes, planned
+from dynamo.core.moves.report import preview_of, status_of
+from tests.unit.core.moves.clusters import SEAT, born, finished, surveyed
+from tests.unit.http.nodes import until
+
+FOUR = born(4)
+LEAVING = planned(Changes(leave=["n4"]), surveyed(FOUR))
+PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).told)
+ASKS = {"seat": SEAT._replace(state=SeatState.WAITS)}
+
+STATUS = "GET /admin/cluster"
+PLANS, COMMIT, ABORT = (f"POST /admin/cluster/{what}" for what in ("plans", "commit", "abort"))
+
+
+def answers(node, request, report):
+    node.says(
+        request, body=msgspec.json.encode(report), headers={"Content-Type": "application/json"}
+    )
+
+
+async def run(node, line):
+    """Run the command in a thread, because it runs an event loop of its own."""
+    words = ["cluster", *line.split(), "--node", node.url]
+    return await asyncio.to_thread(CliRunner().invoke, main, words, catch_exceptions=False)
+
+
+async def test_all_changes_go_into_one_plan_which_is_only_shown(node):
+    answers(node, PLANS, PREVIEW)
+    line = "--leave a,b --leave c --join d --dead e --replace f=g --weight h=2 --zone i=x,j="
+    done = await run(node, f"change {line} --accept-loss 3")
+    [(*_, body)] = node.asked
+    assert msgspec.json.decode(body, type=Changes) == Changes(
+        leave=["a", "b", "c"],
+        join=["d"],
+        dead=["e"],
+        replace={"f": "g"},
+        weight={"h": 2},
+        zone={"i": "x", "j": ""},
+        accept_loss=3,
+    )
+    assert "24 of 96" in done.output
+    assert "n4 leaving 1 24 0" in " ".join(done.output.split())
+    assert f"dynamo cluster change --commit 8f3a02c1 --node {node.url}" in done.output
+
+
+async def test_a_plan_is_committed_by_its_id(node):
+    answers(node, COMMIT, PREVIEW)
+    done = await run(node, "change --commit 8f3a02c1 --json")
+    assert json.loads(node.asked[0][3]) == {"plan": "8f3a02c1"}
+    assert json.loads(done.output) == msgspec.to_builtins(PREVIEW)
+
+
+async def test_a_move_is_given_up(node):
+    answers(node, ABORT, status_of(surveyed(FOUR)))
+    assert (await run(node, "abort")).exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "change --replace n1",
+        "change --replace n1=",
+        "change --leave n1,",
+        "change --leave \udcff",
+        "change --zone n1=\udcff",
+        "change --weight n1=heavy",
+        "change --weight n1=99999999999999999999999",
+        "change --zone n1=a --zone n1=b",
+        "change --accept-loss -1",
+        "change --commit 8f3a02c1 --leave n1",
+        "status --wait-s nan",
+    ],
+)
+async def test_wrong_usage_asks_no_node(node, line):
+    assert (await run(node, line)).exit_code == 2
+    assert not node.asked
+
+
+@pytest.mark.parametrize(
+    ("line", "request_"),
+    [("change", PLANS), ("change --commit \udcff", COMMIT), ("status", STATUS), ("abort", ABORT)],
+)
+async def test_a_refusal_or_a_strange_answer_ends_with_an_error(node, line, request_):
+    node.says(request_, status=400, body=b"14 partitions\n")
+    done = await run(node, line)
+    assert (done.exit_code, "14 partitions" in done.output) == (1, True)
+    answers(node, request_, {"epoch": "one"})
+    assert (await run(node, line)).exit_code == 1
+
+
+async def test_a_status_names_what_needs_an_operator(node):
+    answers(node, STATUS, status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
+    done = await run(node, "status")
+    assert done.exit_code == 0
+    for fact in "0 of 24", "n4 with 24", "--dead", "no majority", "--join n6":
+        assert fact in done.output
+
+
+async def test_zones_are_printed_as_text(node):
+    answers(node, STATUS, status_of(surveyed(born(2, ["[/b]", "\x1b[2J"]))))
+    printed = (await run(node, "status")).output
+    assert printed.count("[/b]") == 2
+    assert "\x1b" not in printed
+
+
+@pytest.mark.parametrize(
+    ("survey", "exit_code"),
+    [
+        (surveyed(FOUR, silent=["n4"], n5=ASKS), Exit.DONE),
+        (surveyed(FOUR, n5={}), Exit.UNSETTLED),
+        (surveyed(FOUR, removed=["n4"]), Exit.UNSETTLED),
+        (surveyed(LEAVING), Exit.UNSETTLED),
+        (surveyed(finished(LEAVING)), Exit.UNSETTLED),
+    ],
+)
+async def test_a_cluster_is_settled_if_nothing_more_happens_by_itself(node, survey, exit_code):
+    answers(node, STATUS, status_of(survey))
+    assert (await run(node, "status --wait-s 0")).exit_code == exit_code
+
+
+async def test_a_wait_ends_with_the_move(node, monkeypatch):
+    monkeypatch.setattr(cluster, "POLL_S", 0.001)
+    answers(node, STATUS, status_of(surveyed(LEAVING)))
+    waiting = asyncio.create_task(run(node, "status --wait-s 60"))
+    await until(lambda: len(node.asked) > 1)
+    answers(node, STATUS, status_of(surveyed(FOUR)))
+    assert (await waiting).exit_code == Exit.DONE
+
+
+def test_durations_are_rough():
+    assert [*map(duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]
