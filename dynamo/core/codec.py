@@ -185,6 +185,30 @@ def decode_clock(clock: bytes) -> Clock:
     return Clock(entries=entries)
 
 
+def supersedes(newer: bytes, held: bytes) -> bool:
+    """Whether `newer` decodes, differs from the valid state `held`, and is the merge of both.
+
+    A shortcut for the usual write, which copies nothing: False also if their actors differ.
+    """
+    is_ahead, values = False, 0
+    try:
+        end: int = _U32.size + _length_at(held)[0]
+        for at in range(_U32.size, end, _CLOCK_ENTRY.size):
+            actor, counter, live = _CLOCK_ENTRY.unpack_from(newer, at)
+            known, seen, was_live = _CLOCK_ENTRY.unpack_from(held, at)
+            if actor != known or not seen <= counter <= _COUNTER_MAX:
+                return False
+            if counter - live < seen - was_live:
+                return False
+            is_ahead = is_ahead or counter != seen or live != was_live
+            values += live
+        for _ in range(values):
+            end += _U32.size + _length_at(newer, end)[0]
+    except struct.error:
+        return False
+    return is_ahead and end == len(newer) and _length_at(newer) == _length_at(held)
+
+
 def only_tombstones(encoded: bytes) -> bool:
     """Whether encoded siblings have values and all of them are tombstones.
 

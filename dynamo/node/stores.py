@@ -62,20 +62,19 @@ class Stores(Part):
         """
         self._view = view
         self._engine = engine
+        partition_of = view.ring.partition_of  # the same in every ring of a cluster
         self.watch = Watch(
             clock_s,
-            self._partition_of,
+            partition_of,
             partitions=view.ring.partitions,
             process=rng.getrandbits(63),
         )
-        self.deleted = TombstoneStore(
-            engine, self._partition_of, wall_ms, on_gone=self.watch.removed
-        )
-        self.trees = Trees(engine, view.ring.partitions, self._partition_of, self._n_of)
-        self.objects = ObjectStore(engine, self._partition_of, rng, [self.deleted, self.trees])
+        self.deleted = TombstoneStore(engine, partition_of, wall_ms, on_gone=self.watch.removed)
+        self.trees = Trees(engine, view.ring.partitions, partition_of, self._n_of)
+        self.objects = ObjectStore(engine, partition_of, rng, [self.deleted, self.trees])
         self.hints = HintStore(
             engine,
-            self._partition_of,
+            partition_of,
             bytes_max=config.hints_bytes_max,
             siblings_max=config.siblings_max,
             siblings_bytes_max=config.siblings_bytes_max,
@@ -153,9 +152,6 @@ class Stores(Part):
         for state in hints.values():
             known = known.merge(decode_siblings(state))
         return known
-
-    def _partition_of(self, key: bytes) -> int:
-        return self._view.ring.partition_of(key)
 
     def _n_of(self, bucket: Bucket) -> int:
         """The number of replicas of a bucket's keys."""

@@ -17,6 +17,8 @@ from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of, unseal
 
+_TABLE = Table.OBJECTS
+
 
 class ObjectReader:
     """The durable objects of one node. Keys and states are encoded.
@@ -51,7 +53,7 @@ class ObjectReader:
         return self._partition_of(key)
 
     def _place(self, key: bytes) -> bytes:
-        return place_of(partition_prefix(self._partition_of(key)), key)
+        return place_of(self._partition_of(key).to_bytes(PARTITION_BYTES), key)
 
     # -- one object ------------------------------------------------------------------------------
 
@@ -64,9 +66,14 @@ class ObjectReader:
         return self._committed(self._place(key))
 
     def _committed(self, place: bytes) -> bytes | None:
-        record = self._engine.get(Table.OBJECTS, place)
-        found = None if record is None else self._unseal(place, record)
-        return None if found is None else found[1]
+        record = self._engine.get(_TABLE, place)
+        if record is None:
+            return None
+        try:
+            return unseal(place, PARTITION_BYTES, record)[1]
+        except Corrupted:
+            self._lose(place)
+            return None
 
     def _unseal(self, place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
         try:
@@ -77,7 +84,7 @@ class ObjectReader:
 
     def is_lost(self, key: bytes) -> bool:
         """Whether the record of a key was found lost, and not replaced since."""
-        return self._is_lost(self._place(key))
+        return bool(self._lost) and self._is_lost(self._place(key))
 
     def _is_lost(self, place: bytes) -> bool:
         at = bisect_left(self._lost, place)
@@ -172,7 +179,7 @@ class ObjectReader:
         free_bytes = PAGE_BYTES_MAX
         for partition in partitions:
             start, stop = _range_of(partition, b"", b"")
-            rows = self._engine.scan(Table.OBJECTS, start, stop, 1) if free_bytes > 0 else None
+            rows = self._engine.scan(_TABLE, start, stop, 1) if free_bytes > 0 else None
             if rows:
                 free_bytes -= len(rows[0][1])
             if rows is None or rows:
@@ -180,7 +187,7 @@ class ObjectReader:
         return found
 
     def _page(self, start: bytes, stop: bytes | None, limit: int) -> Page:
-        return read_page(self._engine, Table.OBJECTS, start, stop, limit, self._unseal)
+        return read_page(self._engine, _TABLE, start, stop, limit, self._unseal)
 
     def _page_with_lost(self, start: bytes, stop: bytes | None, limit: int) -> Page:
         found, more = self._page(start, stop, limit)

@@ -16,10 +16,13 @@ hold it, and to remove its dots here would delete its value there.
 import asyncio
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Protocol
 
+import msgspec
+
 from dynamo.core.actors import Minter
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.codec import clock_of, decode_siblings, encode_siblings, supersedes
 from dynamo.core.conflicts import is_live
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
@@ -27,6 +30,8 @@ from dynamo.errors import StorageError
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import seal
+
+_TABLE = Table.OBJECTS
 
 Update = Callable[[Siblings, Actor, int], Siblings]
 """The state after a write: of the state before, the actor to mint as, and its floor.
@@ -61,20 +66,16 @@ class Companion(Protocol):
         ...
 
 
-class _Pending:
+class _Pending(msgspec.Struct):
     """The newest state of one place, while it is not durable.
 
     Attributes:
         state: encoded; None if the object is being removed.
-        followers: told when this state is durable. The identity of the list tells this commit
-            from earlier ones of the same place.
+        followers: told when this state is durable.
     """
 
-    __slots__ = ("followers", "state")
-
-    def __init__(self, state: bytes | None, followers: list[OnCommit]) -> None:
-        self.state = state
-        self.followers = followers
+    state: bytes | None
+    followers: list[OnCommit]
 
 
 class ObjectStore(ObjectReader):
@@ -141,6 +142,9 @@ class ObjectStore(ObjectReader):
         """
         place = self._place(key)
         held = self._newest(place) or b""
+        if held and supersedes(incoming, held):
+            self._store(place, key, held, incoming, on_done)
+            return
         if clock_of(held) == clock_of(incoming):
             self._follow(place, on_done)
             return
@@ -218,35 +222,27 @@ class ObjectStore(ObjectReader):
         self, place: bytes, key: bytes, held: bytes, after: bytes | None, on_done: OnCommit
     ) -> None:
         """Queue the change from `held` (b"": nothing) to `after` (None: nothing)."""
-        followers = [on_done]
-
-        def ended(error: StorageError | None) -> None:
-            self._ended(place, followers, after is not None, error)
-
+        pending = _Pending(after, [on_done])
         before = held or None
         batch: list[Operation] = [
-            Delete(Table.OBJECTS, place)
-            if after is None
-            else Put(Table.OBJECTS, place, seal(place, key, after))
+            Delete(_TABLE, place) if after is None else Put(_TABLE, place, seal(place, key, after))
         ]
         for companion in self._companions:
             batch += companion.along(key, before, after)
-        self._engine.commit(batch, ended)
+        self._engine.commit(batch, partial(self._ended, place, pending))
         for companion in self._companions:
             companion.changed(key, before, after)
-        self._pending[place] = _Pending(after, followers)
+        self._pending[place] = pending
 
-    def _ended(
-        self, place: bytes, followers: list[OnCommit], stores: bool, error: StorageError | None
-    ) -> None:
-        if self._pending[place].followers is followers:
+    def _ended(self, place: bytes, pending: _Pending, error: StorageError | None) -> None:
+        if self._pending[place] is pending:
             del self._pending[place]
         if error is not None:
             self._in_doubt(place)
         elif self._lost and self._is_lost(place):
             self._lost.remove(place)
-            self.mended += stores
-        for follower in followers:
+            self.mended += pending.state is not None
+        for follower in pending.followers:
             try:
                 follower(error)
             except Exception as failure:  # the others must still be told

@@ -17,9 +17,9 @@ short bursts of errors, but errors below a file system damage whole sectors or p
 """
 
 import hashlib
-import zlib
+from zlib import crc32
 
-import mmh3
+from mmh3 import hash_bytes
 
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -59,7 +59,7 @@ def seal(place: bytes, key: bytes, payload: bytes) -> bytes:
     """The record of `key`, whose place is `place`."""
     if len(place) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
-    return _checksum(place, payload) + payload
+    return hash_bytes(payload, crc32(place))[:_CHECKSUM_BYTES] + payload
 
 
 def unseal(place: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes, bytes]:
@@ -74,14 +74,9 @@ def unseal(place: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes, bytes
         Corrupted: the record fails its checksum, or was sealed for another place.
     """
     body = record[_CHECKSUM_BYTES:]
-    if _checksum(place, body) != record[:_CHECKSUM_BYTES]:
+    if hash_bytes(body, crc32(place))[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
         raise Corrupted(f"the record of {place[:64]!r} does not match its checksum")
     if len(place) < KEY_BYTES_MAX:
         return place[prefix_bytes:], body
     key_end = _LENGTH_BYTES + int.from_bytes(body[:_LENGTH_BYTES], "big")
     return body[_LENGTH_BYTES:key_end], body[key_end:]
-
-
-def _checksum(place: bytes, body: bytes) -> bytes:
-    checksum: bytes = mmh3.hash_bytes(body, zlib.crc32(place))[:_CHECKSUM_BYTES]
-    return checksum

@@ -7,6 +7,7 @@ An entry is stored in the batch of its object (`trees.py`). The trees are loaded
 the keys below a leaf are listed from it.
 """
 
+import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -27,6 +28,9 @@ _TABLE = Table.TREES
 _POSITION_BYTES = 4
 _PREFIX_BYTES = PARTITION_BYTES + _POSITION_BYTES
 _DIGEST_BYTES = 8
+
+_prefix = struct.Struct(">HI").pack
+_clock_bytes = struct.Struct(">I").unpack_from
 
 
 class Entry(NamedTuple):
@@ -122,8 +126,7 @@ class TreeIndex:
 
 def place_in(partition: int, position: int, key: bytes) -> bytes:
     """The place of the entry of a key that has this partition and position."""
-    prefix = partition << 8 * _POSITION_BYTES | position
-    return place_of(prefix.to_bytes(_PREFIX_BYTES, "big"), key)
+    return place_of(_prefix(partition, position), key)
 
 
 def state_digest(key: bytes, state: bytes | None) -> int:
@@ -131,7 +134,7 @@ def state_digest(key: bytes, state: bytes | None) -> int:
     if not state:
         return 0
     # As `clock_of`, in half the time, because the state is known to be well-formed.
-    return digest_of(key, state[4 : 4 + int.from_bytes(state[:4], "big")])
+    return digest_of(key, state[4 : 4 + _clock_bytes(state)[0]])
 
 
 def entry_for(place: bytes, key: bytes, digest: int) -> Operation:

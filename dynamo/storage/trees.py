@@ -91,6 +91,7 @@ class Trees:
         self._n_of_bucket = n_of
         self._ns: dict[bytes, int] = {}
         self._ns_dropped = False
+        self._last_n = b"", 0  # of the bucket that was asked for last, as most keys are
         self._ns_met: set[int] = set()
         self._leaves = leaves_of(partitions)
         self.index = TreeIndex(engine, partition_of)
@@ -151,6 +152,9 @@ class Trees:
 
     def n_of(self, key: bytes) -> int:
         """How many replicas an encoded key has."""
+        bucket_before, n_before = self._last_n
+        if bucket_before and key.startswith(bucket_before):
+            return n_before
         type_end = 1 + key[0] if key else 0
         bucket_end = type_end + 2 + int.from_bytes(key[type_end : type_end + 2], "big")
         n = self._ns.get(key[:bucket_end])
@@ -161,13 +165,17 @@ class Trees:
             bucket = Bucket(key[1:type_end], key[type_end + 2 : bucket_end])
             n = self._ns[key[:bucket_end]] = self._n_of_bucket(bucket)
             self._ns_met.add(n)
+        if bucket_end <= len(key):
+            self._last_n = key[:bucket_end], n
         return n
 
     def properties_changed(self) -> None:
         """Load all trees anew if a bucket has another n now."""
         known, self._ns = self._ns, {}
+        self._last_n = b"", 0
         if self._ns_dropped or any(self.n_of(bucket) != n for bucket, n in known.items()):
             self._ns = {}
+            self._last_n = b"", 0
             self._ns_dropped = False
             self._ns_met = set()
             self.unload(range(self._partitions))

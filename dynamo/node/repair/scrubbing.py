@@ -35,6 +35,10 @@ OBJECTS_AT_ONCE = 32
 PARTITIONS_AT_ONCE = 16
 """Number of partitions that are loaded together. Writes to them are kept in memory meanwhile."""
 
+LOAD_RATE_MIN = 10_000.0
+"""Index entries per second that are loaded however busy the node is, with a few per cent of a core.
+Nothing is repaired without trees, and at the pacer's minimum a million keys take 17 minutes."""
+
 ROUND_S_MIN = 86_400.0
 """Minimum duration of a full scan: a day."""
 
@@ -131,7 +135,8 @@ class Scrubbing(Part):
             await committed(self._trees.barrier)
             for partition in partitions:
                 while self._trees.load_page(partition, ROWS_AT_ONCE):
-                    await self._pacer.admit(ROWS_AT_ONCE // 50)
+                    await self._pacer.admit(ROWS_AT_ONCE // 50, rate_min=LOAD_RATE_MIN / 50)
+                    await asyncio.sleep(0)  # an idle node's pacer admits faster than pages are read
 
     # -- the scan --------------------------------------------------------------------------------
 

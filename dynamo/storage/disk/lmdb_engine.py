@@ -21,6 +21,7 @@ from dynamo.storage.commits import Commit, CommitQueue
 from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
+from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size
 
 Durability = Literal["fsync", "os"]
@@ -138,6 +139,8 @@ class LmdbEngine:
 
     def _end_group(self, group: list[Commit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.show(stored)
+        for memtable in self._overlay.take_removed():
+            self._free(memtable)
         # The next group first, so that the disk works while the loop answers for this one.
         if self._queue:
             self._start_group()
@@ -146,6 +149,11 @@ class LmdbEngine:
             if self._is_closing:
                 self._groups.put(None)
         self._queue.end(group, errors)
+
+    def _free(self, memtable: Memtable) -> None:
+        """Free it over many turns of the loop; all at once would stop that for over 10 ms."""
+        if memtable.free_some():
+            self._loop.call_soon(self._free, memtable)
 
     def _rest(self, groups_before: int) -> None:
         """Have the log written to LMDB if no group was stored since the last call."""

@@ -25,6 +25,7 @@ from dynamo.core.codec import (
     encode_siblings,
     encode_value,
     only_tombstones,
+    supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Heads, Siblings
@@ -419,3 +420,32 @@ def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
 def test_a_state_without_values_is_not_only_tombstones() -> None:
     assert not only_tombstones(b"")
     assert not only_tombstones(encode_siblings(EMPTY.supersede({A: 3})))
+
+
+def small_states():
+    """All states of two actors with counters up to 2; a dot always names the same value."""
+    drawn = [None] + [
+        (counter, (b"2", b"1")[2 - counter :][:live])
+        for counter in (1, 2)
+        for live in range(counter + 1)
+    ]
+    return [
+        Siblings(entries={actor: entry for actor, entry in ((A, a), (B, b)) if entry})
+        for a in drawn
+        for b in drawn
+    ]
+
+
+def test_a_state_supersedes_another_of_the_same_actors_if_it_is_their_merge():
+    for newer in small_states():
+        for held in small_states():
+            is_merge = held.merge(newer).entries == newer.entries != held.entries
+            expected = is_merge and newer.entries.keys() == held.entries.keys()
+            assert supersedes(encode_siblings(newer), encode_siblings(held)) == expected
+
+
+@given(damaged(st.just(encode_siblings(Siblings(entries={A: (9, (b"x", b"y")), B: (9, ())})))))
+def test_only_what_decodes_supersedes(newer):
+    held = Siblings(entries={A: (2, (b"old",)), B: (1, ())})
+    if supersedes(newer, encode_siblings(held)):
+        assert encode_siblings(held.merge(decode_siblings(newer))) == newer

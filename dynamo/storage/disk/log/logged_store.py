@@ -50,7 +50,7 @@ class LogLimits(NamedTuple):
     """
 
     bytes_max: int = 32 * 2**20
-    keys_max: int = 2**16
+    keys_max: int = 2**17
     rest_s: float = 1.0
 
 

@@ -16,7 +16,7 @@ Row = tuple[bytes, bytes | None]
 
 _RUN_BYTES: Final = 2
 
-_DELETE_WEIGHT: Final = 8
+_DELETE_WEIGHT: Final = 16
 """A delete fills a memtable as much as this many keys, because scans must step over it."""
 
 
@@ -36,6 +36,14 @@ class _Order:
             insort(self._prefixes, prefix)
         else:
             run.append(key)
+
+    def pop(self) -> list[bytes]:
+        """Remove some keys and return them; none if all are gone."""
+        if not self._prefixes:
+            return []
+        prefix = self._prefixes.pop()
+        self._sorted.pop(prefix, None)
+        return self._runs.pop(prefix)
 
     def keys_from(self, start: bytes) -> Iterator[bytes]:
         prefixes = self._prefixes
@@ -95,6 +103,15 @@ class Memtable:
         """The changes of a table from `start` on, in the order of keys."""
         values = self.values[table]
         return ((key, values[key]) for key in self._orders[table].keys_from(start))
+
+    def free_some(self) -> bool:
+        """Free a run of a memtable that nobody reads any more; returns whether there was one."""
+        for table, values in self.values.items():
+            if keys := self._orders[table].pop():
+                for key in keys:
+                    del values[key]
+                return True
+        return False
 
 
 def overlaid(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:

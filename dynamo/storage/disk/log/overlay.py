@@ -22,6 +22,7 @@ class Overlay:
 
     def __init__(self, store: LmdbStore) -> None:
         self.memtables: tuple[Memtable, ...] = ()
+        self._shown = self.memtables
         self._store = store
         # Only of tables that were asked for: to keep a count costs a read for each write.
         self._counts: dict[Table, int] = {}
@@ -84,6 +85,13 @@ class Overlay:
             except StorageError:  # the next call of `count` reports it
                 self._counts.clear()
         self.memtables[0].apply(batches)
+
+    def take_removed(self) -> Sequence[Memtable]:
+        """The memtables that were removed since the last call."""
+        if self._shown is self.memtables:
+            return ()
+        before, self._shown = self._shown, self.memtables
+        return [memtable for memtable in before if memtable not in self._shown]
 
     def _count(self, batches: Sequence[Batch]) -> None:
         counts = self._counts
