@@ -1,7 +1,9 @@
 """What the commands that measure a cluster have in common."""
 
 import json
+import re
 import sys
+from pathlib import Path
 
 from tests.cluster.harness import dynamo
 
@@ -9,6 +11,12 @@ from tests.cluster.harness import dynamo
 def tell(line):
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
+
+
+def memory_mb(pid):
+    """What a process has allocated ("Anon"), and the pages of files that it has mapped ("File")."""
+    found = re.findall(r"Rss(Anon|File):\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return {kind: int(kib) * 1024 / 1e6 for kind, kib in found}
 
 
 async def bench(urls, *flags, **options):

@@ -1,6 +1,6 @@
 """Measures what a million keys cost a cluster, beside one with ten thousand.
 
-    python -m tests.cluster.scale_figures [--keys 1000000] [--duration-s 15] [--rounds 3]
+    python -m tests.cluster.scale_figures [--keys 1000000] [--duration-s 30] [--rounds 3] [--cached]
 
 Two clusters of three real nodes on this machine, with values of 100 bytes. Prints the time to load
 the large one; the CPU of a PUT and a GET in both, measured in turns; the time from start to serving
@@ -13,7 +13,6 @@ that is busy otherwise the figures are worthless.
 
 import argparse
 import asyncio
-import re
 import statistics
 import tempfile
 import time
@@ -23,7 +22,7 @@ from pathlib import Path
 from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.figures import bench, tell
+from tests.cluster.figures import bench, memory_mb, tell
 from tests.cluster.harness import eventually, free_base_port
 
 FEW_KEYS = 10_000
@@ -40,10 +39,22 @@ async def watch_memory(cluster, most_mb):
     while True:
         for node in cluster.nodes.values():
             with suppress(OSError):  # it is being restarted
-                status = Path(f"/proc/{node.pid}/status").read_text()
-                for kind, kib in re.findall(r"Rss(Anon|File):\s+(\d+)", status):
-                    most_mb[kind] = max(most_mb[kind], int(kib) * 1024 / 1e6)
+                for kind, size_mb in memory_mb(node.pid).items():
+                    most_mb[kind] = max(most_mb[kind], size_mb)
         await asyncio.sleep(0.2)
+
+
+def read_into_cache(cluster):
+    for path in cluster.data_dir.rglob("data.mdb"):
+        with path.open("rb") as file:
+            while file.read(2**20):
+                pass
+
+
+def pages_read(cluster):
+    """How many pages the nodes have read from the disk, because the system's cache lacked them."""
+    stats = [Path(f"/proc/{node.pid}/stat").read_text() for node in cluster.nodes.values()]
+    return sum(int(stat.rpartition(")")[2].split()[9]) for stat in stats)
 
 
 async def compare(small, large, options):
@@ -53,9 +64,15 @@ async def compare(small, large, options):
             same = {"read_fraction": read_fraction, "duration_s": options.duration_s, "seed": seed}
             costs_us = []
             for cluster, keys in ((small, FEW_KEYS), (large, options.keys)):
+                if options.cached:
+                    read_into_cache(cluster)
+                pages = pages_read(cluster)
                 result = await load(cluster, keys, "--no-preload", **same)
                 costs_us.append(result["cpu"]["nodes_us"])
-                tell(f"{name}, {keys} keys: {result['ok_per_s']:.0f}/s, {costs_us[-1]:.0f} us CPU")
+                tell(
+                    f"{name}, {keys} keys: {result['ok_per_s']:.0f}/s, {costs_us[-1]:.0f} us CPU,"
+                    f" {pages_read(cluster) - pages} pages read from the disk"
+                )
             ratios.append(costs_us[1] / costs_us[0])
         tell(f"{name} costs {statistics.median(ratios):.2f} times what it does with few keys")
 
@@ -100,7 +117,7 @@ async def measure(directory, options):
         await start(node, "a kill")
         await node.stop()
         await start(node, "a stop")
-        await rest(large, 2 * options.duration_s)
+        await rest(large, options.duration_s)
         watching.cancel()
         tell("most memory of a node: {Anon:.0f} MB, and {File:.0f} MB mapped".format(**most_mb))
 
@@ -108,8 +125,9 @@ async def measure(directory, options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--duration-s", type=float, default=15, help="of each load")
+    parser.add_argument("--duration-s", type=float, default=30, help="of each load")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--cached", action="store_true", help="read the stores before each load")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(measure(Path(directory), options))

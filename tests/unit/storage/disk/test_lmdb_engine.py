@@ -164,9 +164,11 @@ WRITER = """
 import asyncio, pathlib, sys
 from dynamo.storage.engine import Put, Table
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.log.logged_store import LogLimits
 
 async def write_until_killed():
-    engine = LmdbEngine(pathlib.Path(sys.argv[1]), durability=sys.argv[2])
+    limits = LogLimits(bytes_max=2**15)  # so that the kill meets a checkpoint
+    engine = LmdbEngine(pathlib.Path(sys.argv[1]), durability=sys.argv[2], log_limits=limits)
     loop = asyncio.get_running_loop()
 
     async def write(writer):
