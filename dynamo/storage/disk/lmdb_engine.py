@@ -91,6 +91,7 @@ class LmdbEngine:
         self._is_group_under_way = False
         self._is_closing = False
         self._closed: asyncio.Future[None] = self._loop.create_future()
+        self._removed: list[Memtable] = []
         self._rest_s = log_limits.rest_s
         self._rest_timer = self._loop.call_later(self._rest_s, self._rest, 0)
         # An empty group tells the writer to rest, and None to close.
@@ -139,8 +140,10 @@ class LmdbEngine:
 
     def _end_group(self, group: list[Commit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.show(stored)
-        for memtable in self._overlay.take_removed():
-            self._free(memtable)
+        if removed := self._overlay.take_removed():
+            self._removed.clear()  # at once after all, if the loop was too busy to free them
+            self._removed = removed
+            self._free(removed)
         # The next group first, so that the disk works while the loop answers for this one.
         if self._queue:
             self._start_group()
@@ -150,10 +153,12 @@ class LmdbEngine:
                 self._groups.put(None)
         self._queue.end(group, errors)
 
-    def _free(self, memtable: Memtable) -> None:
-        """Free it over many turns of the loop; all at once would stop that for over 10 ms."""
-        if memtable.free_some():
-            self._loop.call_soon(self._free, memtable)
+    def _free(self, memtables: list[Memtable]) -> None:
+        """Free them over many turns of the loop; all at once would stop that for over 10 ms."""
+        if any(memtable.free_some() for memtable in memtables):
+            self._loop.call_soon(self._free, memtables)
+        else:
+            memtables.clear()
 
     def _rest(self, groups_before: int) -> None:
         """Have the log written to LMDB if no group was stored since the last call."""

@@ -22,7 +22,7 @@ class Overlay:
 
     def __init__(self, store: LmdbStore) -> None:
         self.memtables: tuple[Memtable, ...] = ()
-        self._shown = self.memtables
+        self._shown: tuple[Memtable, ...] = ()
         self._store = store
         # Only of tables that were asked for: to keep a count costs a read for each write.
         self._counts: dict[Table, int] = {}
@@ -86,10 +86,10 @@ class Overlay:
                 self._counts.clear()
         self.memtables[0].apply(batches)
 
-    def take_removed(self) -> Sequence[Memtable]:
+    def take_removed(self) -> list[Memtable]:
         """The memtables that were removed since the last call."""
         if self._shown is self.memtables:
-            return ()
+            return []
         before, self._shown = self._shown, self.memtables
         return [memtable for memtable in before if memtable not in self._shown]
 
