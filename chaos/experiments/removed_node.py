@@ -1,7 +1,11 @@
 """E17: a lost machine is removed while another node is away, which then comes back."""
 
 import asyncio
+import json
 from collections.abc import Sequence
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
 from typing import Final
 
 from chaos.checkers.telling import Breach, ruled
@@ -114,4 +118,17 @@ async def _watch(stage: Stage, gone: str) -> None:
                 knows.remove(node)
                 forgot += 1
         await asyncio.sleep(_LOOK_S)
-    stage.figures |= {FORGOT: forgot, BACK: len(stage.serving) - len(knows)}
+    # Gossip may undo and redo it between two looks, or while the other node is still starting.
+    logged = sum(_revivals(stage.lab.nodes[node].log_path, gone) for node in stage.serving)
+    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving) - len(knows)}
+
+
+def _revivals(log: Path, member: str) -> int:
+    """How often a node has logged another state of a member after `removed`."""
+    states = []
+    for line in log.read_text(errors="replace").splitlines():
+        with suppress(ValueError):
+            match json.loads(line):
+                case {"member": name, "state": state} if name == member:
+                    states.append(state)
+    return sum(before == "removed" != after for before, after in pairwise(states))
