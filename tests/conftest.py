@@ -9,7 +9,7 @@ from hypothesis import settings
 settings.register_profile("dynamo", deadline=None)
 settings.load_profile("dynamo")
 
-_OF_PROCESSES = ("chaos", "cluster", "conformance")
+_OF_PROCESSES = ("chaos", "cluster", "conformance", "console")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -155,6 +155,10 @@ class Client:
         """The nodes that serve each partition, and their addresses."""
         return await self._report("/admin/placement")
 
+    async def health(self) -> JsonObject:
+        """Whether data is safe and what to do, and the state of each node."""
+        return await self._report("/admin/health")
+
     async def cluster(self) -> JsonObject:
         """The share of each node, what moves between them, and how far that is."""
         return await self._report("/admin/cluster")

@@ -10,6 +10,7 @@ from dataclasses import asdict
 from typing import TypeVar
 
 import click
+import msgspec
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
@@ -30,6 +31,8 @@ from dynamo.client.reports import (
     seen_up,
 )
 from dynamo.commands.printing import Exit, print_json, table_of
+from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.verdict import Health, Verdict
 from dynamo.errors import DynamoError
 
 _T = TypeVar("_T")
@@ -45,7 +48,7 @@ PARTITIONS_SHOWN_MAX = 10
 
 
 async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exit:
-    """Print the members, how many other nodes can reach each, and how full its room for hints is.
+    """Print the verdict, the members, who can reach each, and how full its room for hints is.
 
     Raises:
         DynamoError: none of `urls` answers.
@@ -53,7 +56,8 @@ async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exi
     async with Client(urls, timeout_s=STATUS_S_MAX) as client:
         seen = await members_of(client)
     present = [member for member in seen.members if member.state != "removed"]
-    answers, rooms = await asyncio.gather(
+    verdict, answers, rooms = await asyncio.gather(
+        _verdict(urls),
         asyncio.gather(*(_ask_node(f"http://{m.http}", members_of) for m in present)),
         asyncio.gather(*(_ask_node(f"http://{m.http}", _hint_room_of) for m in present)),
     )
@@ -74,8 +78,11 @@ async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exi
             }
             for member, up, asked, room in rows
         ]
-        print_json({"cluster": seen.cluster, "members": members})
+        print_json(
+            {"cluster": seen.cluster, "verdict": msgspec.to_builtins(verdict), "members": members}
+        )
         return Exit.DONE
+    _print_verdict(verdict, console)
     console.print(f"cluster {seen.cluster}, {len(present)} nodes, {len(reports)} answer")
     table = table_of("node", "state", "others say", "HTTP", "peers", "tokens", "zone", "hints")
     for member, up, asked, room in rows:
@@ -88,6 +95,30 @@ async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exi
             said = f"{node} runs twice, at {' and '.join(addresses)}: stop one of the two"
             console.print(f"{said}, and give it a node_id of its own")
     return Exit.DONE
+
+
+async def _verdict(urls: Sequence[str]) -> Verdict | None:
+    """None if the asked node gives none, as before it has joined."""
+    try:
+        async with Client(urls, timeout_s=2 * STATUS_S_MAX) as client:
+            return checked(await client.health(), Health).verdict
+    except DynamoError:
+        return None
+
+
+def _print_verdict(verdict: Verdict | None, console: Console) -> None:
+    if verdict is None:
+        console.print("The asked node cannot tell yet whether data is safe.\n")
+        return
+    lines = [f"{verdict.meaning}. {verdict.sentence}"]
+    if verdict.tone is not Tone.OK:
+        lines += [
+            f"  Can it wait? {verdict.can_wait}",
+            f"  Do clients notice? {verdict.clients} {verdict.unknown}".rstrip(),
+            f"  What to do: {verdict.to_do}",
+        ]
+    lines += [f"  Also: {finding.sentence}" for finding in verdict.also]
+    console.print(*lines, "", sep="\n", markup=False, soft_wrap=True)
 
 
 async def _ask_node(url: str, ask: Callable[[Client], Awaitable[_T]]) -> _T | None:

@@ -16,10 +16,12 @@ from dynamo.http.resources.admin import Admin
 from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
 from dynamo.http.resources.cluster import ClusterChanges
+from dynamo.http.resources.console import console_file, console_page
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.placement import PlacementReport
 from dynamo.http.resources.preflist import Preflist
+from dynamo.http.resources.reports import ClusterReports
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.routes import Resource, Target, resolve, split_query
 from dynamo.node.node import Node
@@ -31,8 +33,13 @@ encoding that much JSON blocks the event loop for some milliseconds."""
 _PROPERTIES_AT_ONCE: Final = 64
 
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
+_STATIC: Final = frozenset({Resource.CONSOLE, Resource.CONSOLE_FILE})
+"""These hold no data and change nothing, so other sites, such as other nodes, may link to them."""
+
 _ALWAYS_THERE: Final = frozenset(
     {
+        *_STATIC,
+        Resource.ADMIN_ME,
         Resource.ROOT,
         Resource.STATS,
         Resource.METRICS,
@@ -82,6 +89,12 @@ class Router:
         objects = Objects(node, bodies)
         buckets = Buckets(node, small_bodies)
         admin = Admin(node)
+        own = {
+            "stats": info.everything,
+            "hints": admin.own_hints,
+            "tombstones": admin.own_tombstones,
+        }
+        reports = ClusterReports(node, figures, own)
         cluster = ClusterChanges(node, small_bodies)
         types = BucketTypes(node, small_bodies)
         metrics = Metrics((*node.operations.figures, *figures), node.config.node_id)
@@ -108,6 +121,11 @@ class Router:
             },
             Resource.BUCKET_PROPERTIES: {**properties, "DELETE": buckets.reset_properties},
             Resource.TYPE_PROPERTIES: properties,
+            Resource.CONSOLE: _get(console_page),
+            Resource.CONSOLE_FILE: _get(console_file),
+            Resource.ADMIN_REPORT: _get(reports.read),
+            Resource.ADMIN_COPIES: _get(reports.copies),
+            Resource.ADMIN_ME: _get(reports.rights),
             Resource.ADMIN_MEMBERS: _get(admin.members),
             Resource.ADMIN_MEMBER: {"DELETE": admin.remove},
             Resource.ADMIN_RING: _get(admin.ring),
@@ -146,7 +164,7 @@ class Router:
                 return at_once(NOT_IMPLEMENTED)
             return at_once(page(405, f"Allow: {', '.join(_advertised(resource, handlers))}\r\n"))
         refused = request.derived[self._guard]
-        if refused is not None:
+        if refused is not None and resource not in _STATIC:
             return at_once(text(403, f"{refused}\n"))
         if not self._node.serving and resource not in _ALWAYS_THERE:
             raise NotReady("joining")

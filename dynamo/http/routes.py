@@ -39,6 +39,11 @@ class Resource(enum.IntEnum):
     OLD_BUCKET = enum.auto()
     BUCKET_PROPERTIES = enum.auto()
     TYPE_PROPERTIES = enum.auto()
+    CONSOLE = enum.auto()
+    CONSOLE_FILE = enum.auto()
+    ADMIN_REPORT = enum.auto()
+    ADMIN_COPIES = enum.auto()
+    ADMIN_ME = enum.auto()
     ADMIN_MEMBERS = enum.auto()
     ADMIN_MEMBER = enum.auto()
     ADMIN_RING = enum.auto()
@@ -80,6 +85,7 @@ Route = tuple[Resource, Target]
 _CACHED_CHARS_MAX: Final = 512
 _NO_TARGET = Target()
 _ONE_PART = {
+    "console": Resource.CONSOLE,
     "ping": Resource.PING,
     "stats": Resource.STATS,
     "metrics": Resource.METRICS,
@@ -99,6 +105,15 @@ _ADMIN: dict[tuple[str, ...], Resource] = {
     ("divergence",): Resource.ADMIN_DIVERGENCE,
     ("tombstones",): Resource.ADMIN_TOMBSTONES,
     ("bucket-types",): Resource.ADMIN_BUCKET_TYPES,
+    ("me",): Resource.ADMIN_ME,
+}
+_ADMIN_REPORTS = {"health", "history", "traffic", "partitions", "moves", "comparison"} | {
+    f"each/{what}" for what in ("stats", "hints", "tombstones")
+}
+_ADMIN_OF_KEY = {
+    "locate": Resource.ADMIN_LOCATE,
+    "local": Resource.ADMIN_LOCAL,
+    "copies": Resource.ADMIN_COPIES,
 }
 
 
@@ -147,6 +162,8 @@ def _resolve(path: str) -> Route | None:
             return _old([decode(name) for name in names])
         case ["admin", report, *names]:
             return _admin(report, names)
+        case ["console", folder, file]:
+            return Resource.CONSOLE_FILE, Target(bucket=decode(folder), key=decode(file))
         case [word] if word in _ONE_PART:
             return _ONE_PART[word], _NO_TARGET
         case []:
@@ -210,9 +227,10 @@ def _admin(report: str, names: list[str]) -> Route | None:
         return Resource.ADMIN_MEMBER, Target(key=decode(names[0]))
     if report == "bucket-types":
         return _admin_bucket_type(names)
-    if report not in ("locate", "local"):
+    if (name := "/".join([report, *names])) in _ADMIN_REPORTS:
+        return Resource.ADMIN_REPORT, Target(key=name.encode())
+    if (resource := _ADMIN_OF_KEY.get(report)) is None:
         return None
-    resource = Resource.ADMIN_LOCATE if report == "locate" else Resource.ADMIN_LOCAL
     match names:
         case [bucket, key]:
             return resource, Target(bucket=decode(bucket), key=decode(key))

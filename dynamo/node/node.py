@@ -51,6 +51,7 @@ from dynamo.node.operations import Operations
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.placement.epochs import Epochs
 from dynamo.node.repair.divergence import Divergence
+from dynamo.node.reports.reports import Reports
 from dynamo.node.requests.batches.answers import BatchAnswers
 from dynamo.node.requests.batches.puts import PutBatches
 from dynamo.node.requests.coordinator import Coordinator
@@ -114,7 +115,8 @@ class Node:
         listing: lists keys and buckets.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        operations: reports for operators.
+        operations: reports about this node, for operators.
+        reports: those about the whole cluster.
         removal: removes other nodes.
         plans: changes the members.
         elasticity: this node's part in moves of partitions.
@@ -213,9 +215,11 @@ class Node:
             self.bucket_types,
             *self.maintenance.parts,
         ]
+        self.operations = self._make_operations()
+        self.reports = self._make_reports()
+        self._parts.append(self.reports)
         self._handlers: Handlers = {**merged(self._parts), ForwardPut: self._on_forward}
         self._handlers_for_peers: Handlers = {**self._handlers, **self._transfer.handlers()}
-        self.operations = self._make_operations()
 
     # -- parts -----------------------------------------------------------------------------------
 
@@ -400,6 +404,22 @@ class Node:
             [*self.stats.figures, *figures],
             self._loop.time,
             self.wall_ms,
+        )
+
+    def _make_reports(self) -> Reports:
+        return Reports(
+            self.view,
+            self.links,
+            self.stores,
+            self.operations,
+            self.coordinator,
+            self.stats,
+            self._send,
+            self._loop.time,
+            self.wall_ms,
+            cluster_name=self.cluster.name,
+            size=lambda: self._engine.size,
+            move_status=self.plans.status,
         )
 
     # -- start and end ---------------------------------------------------------------------------

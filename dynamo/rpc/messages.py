@@ -310,6 +310,18 @@ class ReadProgress(NamedTuple):
     """Asks how far the peer's part in the current move is. Answered by `ProgressMade`."""
 
 
+class AskReport(NamedTuple):
+    """Asks for the peer's part of a report for operators. Answered by `ReportMade`.
+
+    Attributes:
+        name: of the report (`node/reports/inquiry.py`).
+        key: encoded, if the report is about a key; otherwise empty.
+    """
+
+    name: str
+    key: bytes
+
+
 class TombstoneRound(NamedTuple):
     """Reads the peer's clock. Answered by `TombstoneClock` once all earlier writes are durable."""
 
@@ -592,6 +604,12 @@ class ProgressMade(NamedTuple):
     progress: bytes
 
 
+class ReportMade(NamedTuple):
+    """A node's part of a report, in JSON."""
+
+    body: bytes
+
+
 class TombstoneClock(NamedTuple):
     """The clock of a node.
 
@@ -685,6 +703,7 @@ Request = (
     | AskVote
     | ReadPlan
     | ReadProgress
+    | AskReport
     | TombstoneRound
     | TombstonePartitions
     | TombstoneAsk
@@ -711,6 +730,7 @@ Reply = (
     | VoteGiven
     | PlanHeld
     | ProgressMade
+    | ReportMade
     | TombstoneClock
     | HeldPartitions
     | TombstoneStands
@@ -748,6 +768,7 @@ _NUMBERS: dict[type[Message], int] = {
     ReadPlan: 33,
     ReadStates: 26,
     ReadDigests: 27,
+    AskReport: 48,
     Done: 64,
     Held: 65,
     CopiesHeld: 100,
@@ -773,6 +794,7 @@ _NUMBERS: dict[type[Message], int] = {
     HeldPartitions: 81,
     TombstoneStands: 82,
     Closing: 102,
+    ReportMade: 112,
     Failed: 127,
 }
 

@@ -211,6 +211,11 @@ def ring_of(placement: Placement) -> Ring:
     return Ring(len(placement.replicas), placement)
 
 
+def hash_of(encoded_key: bytes) -> int:
+    """The 64 bits of which `Ring.partition_of` takes the first."""
+    return hash64(encoded_key, signed=False)[0]
+
+
 def check_partitions(partitions: int) -> None:
     """Check a number of partitions.
 

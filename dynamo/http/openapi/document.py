@@ -17,6 +17,7 @@ from dynamo.http.openapi.schemas import (
     lists,
     objects,
     properties,
+    reports,
     server,
     texts,
 )
@@ -41,6 +42,7 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **properties.SCHEMAS,
     **server.SCHEMAS,
     **admin.SCHEMAS,
+    **reports.SCHEMAS,
     **cluster.SCHEMAS,
     **bucket_types.SCHEMAS,
 }

@@ -9,6 +9,7 @@ from dynamo.http.openapi.operations import (
     admin,
     bucket_types,
     cluster,
+    console,
     lists,
     objects,
     properties,
@@ -29,6 +30,7 @@ def _paths() -> Iterator[tuple[str, Operations]]:
     yield "/types/{bucket_type}/props", properties.of_type()
     yield from _old()
     yield from admin.paths()
+    yield from console.paths()
     yield from cluster.paths()
     yield from bucket_types.paths()
 

@@ -67,8 +67,11 @@ class Admin:
 
     async def hints(self, request: Request, target: Target, query: str) -> Reply:
         """GET of this node's hints."""
-        node = self._node
-        return json_reply({"node": node.config.node_id, "hints": list(node.operations.hints())})
+        return json_reply(self.own_hints())
+
+    def own_hints(self) -> dict[str, object]:
+        """What `/admin/hints` says."""
+        return {"node": self._node.config.node_id, "hints": self._node.operations.hints()}
 
     async def wait_for_hints(self, request: Request, target: Target, query: str) -> Reply:
         """Answer 200 once all current hints are gone, or 503 when the time is up."""
@@ -105,7 +108,7 @@ class Admin:
         if properties is None:
             return unknown_type(target.bucket_type)
         partition = ring.partition_of(_encoded(target))
-        preferred = ring.preference_list(partition, properties.n_val)
+        preferred = self._node.view.preference_list(_encoded(target), properties.n_val)
         return json_reply(
             {
                 "partition": partition,
@@ -139,24 +142,26 @@ class Admin:
 
     async def tombstones(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the deleted keys on this node, and of the reasons why they are kept."""
+        return json_reply(self.own_tombstones())
+
+    def own_tombstones(self) -> dict[str, object]:
+        """What `/admin/tombstones` says."""
         report = self._node.operations.tombstones()
-        return json_reply(
-            {
-                "node": self._node.config.node_id,
-                "held": report.held,
-                "owned": report.owned,
-                "oldest_ms": report.oldest_ms,
-                "settling_s_max": round(report.settling_s_max, 1),
-                "waits": [
-                    {
-                        "reason": wait.reason,
-                        "count": wait.count,
-                        "keys": [_named(key) for key in wait.keys],
-                    }
-                    for wait in report.waits
-                ],
-            }
-        )
+        return {
+            "node": self._node.config.node_id,
+            "held": report.held,
+            "owned": report.owned,
+            "oldest_ms": report.oldest_ms,
+            "settling_s_max": round(report.settling_s_max, 1),
+            "waits": [
+                {
+                    "reason": wait.reason,
+                    "count": wait.count,
+                    "keys": [_named(key) for key in wait.keys],
+                }
+                for wait in report.waits
+            ],
+        }
 
     async def divergence(self, request: Request, target: Target, query: str) -> Reply:
         """GET of a comparison of all replicas."""

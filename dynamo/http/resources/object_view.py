@@ -23,6 +23,13 @@ from dynamo.http.render import (
 from dynamo.http.reply import PLAIN, VARY_SIBLINGS, Reply
 from dynamo.http.routes import Target
 
+_INERT_TYPES = frozenset(
+    {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
+)
+
+_SANDBOX = "Content-Security-Policy: sandbox\r\n"
+"""A stored page has the node's origin. Its scripts could do all that the console does."""
+
 
 class ObjectView(msgspec.Struct, frozen=True):
     """An object as clients see it.
@@ -93,4 +100,6 @@ def lone_lines(view: ObjectView, target: Target) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
     version = version_lines(view, vtag(dot), value.modified_at_ms)
+    if value.content_type not in _INERT_TYPES:
+        version += _SANDBOX
     return value_lines(value, target) + version + index_lines(value)

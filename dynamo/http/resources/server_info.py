@@ -10,7 +10,7 @@ from typing import Final
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.figures import Figure, named
 from dynamo.http.negotiation import form_for
-from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, Reply
+from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, Reply, page
 from dynamo.http.request import Request
 from dynamo.http.resources.buckets import json_bytes
 from dynamo.http.resources.last_minute import LastMinute
@@ -106,7 +106,10 @@ class ServerInfo:
         self._minute.look(now_s)
 
     async def root(self, request: Request, target: Target, query: str) -> Reply:
-        """GET of the list of resources."""
+        """GET of the list of resources. A browser that opens it is led to the console."""
+        # `Accept` does not tell: Java's HTTP client asks for HTML first, too.
+        if request.headers.get("Upgrade-Insecure-Requests") is not None:
+            return page(303, "Location: console\r\n")
         form = form_for(request.headers, ("text/html", "application/json"))
         head = _RESOURCE_LINKS + "Vary: Accept\r\n"
         if form == "text/html":

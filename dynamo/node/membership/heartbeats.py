@@ -36,6 +36,7 @@ class Heartbeats(Part):
 
     Attributes:
         changes: number of times that the opinion of a node changed.
+        on_opinion: called with the node and the new opinion then.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class Heartbeats(Part):
         interval_s: float,
     ) -> None:
         self.changes = 0
+        self.on_opinion: list[Callable[[NodeId, Opinion], None]] = []
         self._view = view
         self._peers = peers
         self._detector = detector
@@ -140,4 +142,6 @@ class Heartbeats(Part):
                 self._peers.reset(node)
         if opinion is not before:
             self.changes += 1
+            for changed in self.on_opinion:
+                changed(node, opinion)
             log.info("opinion of a node changed", extra={"peer": node, "opinion": str(opinion)})

@@ -49,6 +49,7 @@ def paths() -> Iterator[tuple[str, Operations]]:
     for style, form, key in _KEYS:
         yield f"/admin/locate/{key}", _locate(style, form)
         yield f"/admin/local/{key}", _held(style, form)
+        yield f"/admin/copies/{key}", _copies(style, form)
 
 
 def _remove_member() -> Json:
@@ -94,6 +95,16 @@ def _locate(style: str, form: str) -> Operations:
         f"locate{style}{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
         "Place",
+        *names(style, "bucket", "key"),
+        unknown=shared("UnknownType"),
+    )
+
+
+def _copies(style: str, form: str) -> Operations:
+    return report(
+        f"readCopies{style}{form}",
+        "Read all copies of a key side by side, and their merge; nothing is repaired.",
+        "KeyCopies",
         *names(style, "bucket", "key"),
         unknown=shared("UnknownType"),
     )

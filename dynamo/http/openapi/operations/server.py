@@ -25,7 +25,11 @@ def paths() -> Iterator[tuple[str, Operations]]:
         _told(
             "listResources",
             "List the resources that clients of Riak look for.",
-            {**WITH_FORMS, "200": resources},
+            {
+                **WITH_FORMS,
+                "200": resources,
+                "303": answer("A browser is led to `/console`.", PAGE_BODY),
+            },
         ),
     )
     serves = answer("The node serves.", bodies(text_html="Text"))

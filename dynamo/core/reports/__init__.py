@@ -1,0 +1,1 @@
+"""What operators are told about the whole cluster, put together from what each node reports."""

@@ -1,0 +1,79 @@
+"""What follows from the reports of all nodes: who is away, and how many replicas are live."""
+
+import enum
+from collections import Counter
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.vitals import Situation, Vitals
+
+
+class Tone(enum.StrEnum):
+    """How urgent something is."""
+
+    BAD = "bad"
+    WARN = "warn"
+    OK = "ok"
+
+
+class Finding(Struct, frozen=True):
+    """One thing that an operator should know.
+
+    Attributes:
+        meaning: what it means, in a few words.
+        sentence: what is the case.
+        can_wait: whether it can wait, and why.
+    """
+
+    tone: Tone
+    meaning: str
+    sentence: str
+    can_wait: str
+    to_do: str
+
+
+class Evidence:
+    """The facts that several rules need.
+
+    Attributes:
+        vitals: of the nodes that answered.
+        away: members that none of these reaches.
+        refilling: members that lost their disk; their replicas do not count.
+        hints: how many wait for each node.
+        live: for each `n_val`, the number of partitions by their number of live replicas.
+        fewest: the lowest number of live replicas that a key may have.
+    """
+
+    def __init__(self, situation: Situation) -> None:
+        self.situation = situation
+        self.vitals = {one.node: one.vitals for one in situation.nodes if one.vitals is not None}
+        self.away = {
+            one.node
+            for one in situation.nodes
+            if one.opinion != "up"
+            and all(one.node in vitals.unreached for vitals in self.vitals.values())
+        }
+        self.refilling = self.where(lambda vitals: vitals.refills)
+        self.hints = Counter[NodeId]()
+        for vitals in self.vitals.values():
+            self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
+        sound = {one.node for one in situation.nodes} - self.away - self.refilling
+        self.live = {n: Counter[int]() for n in situation.replica_sets}
+        for n, sets in situation.replica_sets.items():
+            for nodes, partitions in sets.items():
+                self.live[n][min(len(nodes & sound), n)] += partitions
+        self.fewest = min(min(live) for live in self.live.values())
+
+    def where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
+        """The nodes whose vitals meet a condition."""
+        return {node for node, vitals in self.vitals.items() if holds(vitals)}
+
+    def total(self, count: Callable[[Vitals], int]) -> int:
+        """A sum over the nodes that answered."""
+        return sum(map(count, self.vitals.values()))
+
+    def in_state(self, state: str) -> set[NodeId]:
+        """The nodes in a state that are not away."""
+        return {one.node for one in self.situation.nodes if one.state == state} - self.away

@@ -1,0 +1,96 @@
+"""The last half hour of a cluster, from the steps that each node recorded.
+
+Nodes give the age of a step, not its time, so the curves are right although wall clocks differ.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.vitals import Amount, Latencies, Whole
+
+STEP_MS: Final = 30_000
+STEPS: Final = 60
+
+
+class NodeStep(Struct, frozen=True, array_like=True):
+    """What one node did in one step; `age_ms` is the time since the middle of it."""
+
+    age_ms: Whole
+    gets_s: Amount
+    puts_s: Amount
+    failed: Whole
+    latencies: Latencies
+
+
+class Step(Latencies, frozen=True, kw_only=True):
+    """Half a minute. Requests are those of all nodes; each latency is that of the slowest node.
+
+    Attributes:
+        at_ms: when it began.
+        failed: requests that failed or were refused.
+    """
+
+    at_ms: int
+    gets_s: float
+    puts_s: float
+    failed: int
+
+
+class Event(Struct, frozen=True):
+    """A change that the asked node noticed."""
+
+    at_ms: int
+    text: str
+
+
+class History(Struct, frozen=True, kw_only=True):
+    """The last half hour. A node remembers only the time since its start.
+
+    Attributes:
+        steps: the oldest first; the last may be incomplete. Those that nobody recorded are missing.
+        silent: nodes that did not answer; their requests are missing in all steps.
+    """
+
+    until_ms: int
+    step_ms: int
+    steps: Sequence[Step]
+    events: Sequence[Event]
+    silent: Sequence[NodeId]
+
+
+def history_of(
+    recorded: Mapping[NodeId, Sequence[NodeStep] | None], events: Sequence[Event], now_ms: int
+) -> History:
+    """Put the steps of all nodes on the time axis of the asking one."""
+    first = now_ms // STEP_MS - STEPS
+    by_number = defaultdict[int, dict[NodeId, list[NodeStep]]](dict)
+    for node, steps in recorded.items():
+        for step in steps or ():
+            if (number := (now_ms - step.age_ms) // STEP_MS) >= first:
+                by_number[number].setdefault(node, []).append(step)
+    return History(
+        until_ms=now_ms,
+        step_ms=STEP_MS,
+        steps=[_step(number, [*by_number[number].values()]) for number in sorted(by_number)],
+        events=[event for event in events if first * STEP_MS <= event.at_ms <= now_ms],
+        silent=[node for node, steps in recorded.items() if steps is None],
+    )
+
+
+def _step(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
+    """Two steps of a node with another clock may fall into one; its rate counts once."""
+    steps = [step for of_node in of_nodes for step in of_node]
+    return Step(
+        at_ms=number * STEP_MS,
+        gets_s=round(sum(of_node[-1].gets_s for of_node in of_nodes), 2),
+        puts_s=round(sum(of_node[-1].puts_s for of_node in of_nodes), 2),
+        failed=sum(step.failed for step in steps),
+        **{
+            name: max(getattr(step.latencies, name) for step in steps)
+            for name in Latencies.__struct_fields__
+        },
+    )

@@ -1,0 +1,212 @@
+"""All copies of one key side by side, and their merge.
+
+A node sends an excerpt of each copy: all of its clock, but only the beginning of large values. So
+the merge is the one that a read would make, and the report stays small whatever the key holds.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import reduce
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
+from dynamo.core.quorum import Conflicts
+from dynamo.core.receipts import version_tag
+from dynamo.core.reports.vitals import Whole
+from dynamo.core.siblings import EMPTY, Siblings
+
+EXCERPT_BYTES_MAX: Final = 256 * 1024
+"""The siblings of one copy share this equally."""
+
+_BEGINNING_BYTES: Final = 2048
+_TYPE_CHARS_MAX: Final = 200
+
+
+class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"}):
+    """One value of a key.
+
+    Attributes:
+        deleted: a tombstone.
+        size_bytes: of the whole body.
+        is_whole: if not, this has only the beginning of the body, and no metadata.
+        links: bucket, key and tag of each.
+    """
+
+    deleted: bool
+    modified_at_ms: int
+    size_bytes: Whole
+    is_whole: bool
+    body: bytes
+    content_type: str
+    content_encoding: str
+    meta: Sequence[tuple[str, str]]
+    indexes: Sequence[tuple[str, str]]
+    links: Sequence[Sequence[str]]
+
+
+class _Entry(Struct, frozen=True, array_like=True):
+    actor: Annotated[bytes, Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
+    counter: Whole
+    newest_first: Sequence[Sibling]
+
+    def __post_init__(self) -> None:
+        if self.counter < max(len(self.newest_first), 1):
+            raise ValueError("more values than writes")
+
+
+class Excerpt(Struct, frozen=True):
+    """A node's own copy of a key, or a hint for another node."""
+
+    hint_for: NodeId | None
+    version: str
+    entries: Sequence[_Entry]
+
+    def state(self) -> Siblings:
+        """The state with empty values, which is all that a merge needs."""
+        return Siblings(
+            entries={
+                Actor(entry.actor): (entry.counter, (b"",) * len(entry.newest_first))
+                for entry in self.entries
+            }
+        )
+
+    def siblings(self) -> dict[Dot, Sibling]:
+        """The values by their dots."""
+        return {
+            Dot(Actor(entry.actor), entry.counter - age): sibling
+            for entry in self.entries
+            for age, sibling in enumerate(entry.newest_first)
+        }
+
+
+class Copy(Struct, frozen=True, kw_only=True):
+    """What one node holds of a key, for itself or for another.
+
+    Attributes:
+        role: a `newcomer` still copies the partition; a `former` replica has yet to hand it over.
+        asked: whether it is a primary, or stands in now; others only keep what they got earlier.
+        standing: `newest` if no other copy adds anything to it; `unknown` without an answer.
+        version: as in receipts; equal versions are equal copies.
+        values: how many, without tombstones.
+        modified_at_ms: of the newest value or tombstone.
+    """
+
+    node: NodeId
+    role: Literal["primary", "newcomer", "stand-in", "former"]
+    stands_in_for: NodeId | None
+    asked: bool
+    standing: Literal["newest", "behind", "missing", "unknown"]
+    version: str = ""
+    values: int = 0
+    modified_at_ms: int | None = None
+
+
+class KeyCopies(Struct, frozen=True, kw_only=True):
+    """All copies of a key, and their merge.
+
+    Attributes:
+        hash: of the key, in hex; its first bits are the partition.
+        copies: the primaries in order, each followed by its stand-ins.
+        siblings: of the merge, the newest first.
+        allow_mult: whether reads return all siblings, or only the first.
+        context: a write with this `X-Riak-Vclock` replaces them; null if no copy was found.
+    """
+
+    hash: str
+    partition: int
+    copies: Sequence[Copy]
+    siblings: Sequence[Sibling]
+    allow_mult: bool
+    context: bytes | None
+
+
+def excerpt_of(encoded: bytes, hint_for: NodeId | None = None) -> Excerpt:
+    """The excerpt of a stored state.
+
+    Raises:
+        CodecError: it is malformed.
+    """
+    state = decode_siblings(encoded)
+    bytes_max = EXCERPT_BYTES_MAX // max(len(state), 1)
+    entries = [
+        _Entry(actor, counter, [_sibling(value, bytes_max) for value in values])
+        for actor, (counter, values) in state.entries.items()
+    ]
+    return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
+
+
+def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
+    value = decode_value(encoded)
+    is_whole = len(encoded) <= bytes_max
+    chars_max = None if is_whole else _TYPE_CHARS_MAX
+    links = value.links if is_whole else ()
+    return Sibling(
+        deleted=value.deleted,
+        modified_at_ms=value.modified_at_ms,
+        size_bytes=len(value.body),
+        is_whole=is_whole,
+        body=value.body if is_whole else value.body[: min(bytes_max, _BEGINNING_BYTES)],
+        content_type=value.content_type[:chars_max],
+        content_encoding=value.content_encoding[:chars_max],
+        meta=value.meta if is_whole else (),
+        indexes=value.indexes if is_whole else (),
+        links=[[name.decode("utf-8", "surrogateescape") for name in link] for link in links],
+    )
+
+
+def copies_of(
+    held: Mapping[NodeId, Sequence[Excerpt] | None],
+    route: Route,
+    conflicts: Conflicts,
+    *,
+    key_hash: int,
+    partition: int,
+) -> KeyCopies:
+    """Merge what the nodes hold (None: no answer), and compare each copy with the merge."""
+    excerpts = {(node, one.hint_for): one for node, some in held.items() for one in some or ()}
+    merged = reduce(Siblings.merge, (one.state() for one in excerpts.values()), EMPTY)
+    known = {dot: value for one in excerpts.values() for dot, value in one.siblings().items()}
+    dots = sorted(((known[dot].modified_at_ms, dot) for dot, _ in merged.dots()), reverse=True)
+    rank = {node: place for place, node in enumerate(route.preference.primaries)}
+    places: list[tuple[NodeId, NodeId | None]] = [*((node, None) for node in rank), *route.slots]
+
+    def copy(node: NodeId, target: NodeId | None) -> Copy:
+        role, asked = _role(node, target, route), (node, target) in places
+        excerpt = excerpts.get((node, target))
+        if excerpt is None:
+            absent: Final = "unknown" if held.get(node) is None else "missing"
+            return Copy(node=node, role=role, stands_in_for=target, asked=asked, standing=absent)
+        values = excerpt.siblings().values()
+        return Copy(
+            node=node,
+            role=role,
+            stands_in_for=target,
+            asked=asked,
+            standing="newest" if excerpt.state().clock().covers(merged.clock()) else "behind",
+            version=excerpt.version,
+            values=sum(not value.deleted for value in values),
+            modified_at_ms=max((value.modified_at_ms for value in values), default=None),
+        )
+
+    copies = [copy(node, target) for node, target in dict.fromkeys([*places, *excerpts])]
+    return KeyCopies(
+        hash=f"{key_hash:016x}",
+        partition=partition,
+        copies=sorted(copies, key=lambda one: rank.get(one.stands_in_for or one.node, len(rank))),
+        siblings=[known[dot] for _, dot in dots],
+        allow_mult=conflicts is Conflicts.SIBLINGS,
+        context=None if merged.is_empty else encode_context(merged.context()),
+    )
+
+
+def _role(
+    node: NodeId, hint_for: NodeId | None, route: Route
+) -> Literal["primary", "newcomer", "stand-in", "former"]:
+    if hint_for is not None:
+        return "stand-in"
+    if node in route.preference.newcomers:
+        return "newcomer"
+    return "primary" if node in route.preference.primaries else "former"

@@ -1,0 +1,156 @@
+"""Rules of the verdict about nodes that run: their disks, links, speed and requests."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.vitals import RECENT_MIN, NodeHealth, Vitals
+from dynamo.core.reports.wording import listed, many, subject, them
+
+LATELY: Final = f"in the last {RECENT_MIN} min"
+
+ROOM_BYTES_MIN: Final = 16 * 2**20
+"""A disk with less room counts as full."""
+
+STALLED_S: Final = 1.5
+SLOW_MS: Final = 250
+
+_MEDIAN_REQUESTS_S_MIN: Final = 0.5
+"""The median of fewer requests says too little about a node."""
+
+NOTICED_SHARE: Final = 0.001
+ALARMING_SHARE: Final = 0.05
+"""Shares of requests that fail."""
+
+_SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
+    "full": lambda vitals: vitals.room_bytes < ROOM_BYTES_MIN,
+    "cannot store": lambda vitals: vitals.recent.commits_failed,
+    "stalled": lambda vitals: vitals.stalled_s >= STALLED_S,
+    "nearly full": lambda vitals: vitals.held_bytes > 9 * vitals.room_bytes,
+    "damaged": lambda vitals: vitals.recent.corrupted_records,
+    "refilling": lambda vitals: vitals.refills,
+}
+
+
+def trouble(one: NodeHealth) -> str | None:
+    """The worst trouble of a node that runs, in a word or two."""
+    words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
+    return next(words, "slow" if is_slow(one) else None)
+
+
+def disks(seen: Evidence) -> Iterator[Finding]:
+    """Disks that are full, refuse writes, stand still, or return damaged records."""
+    more_room = "Free some space, enlarge the disk, or add a node."
+    fewer = "No. New writes get fewer replicas, or fail."
+    if full := seen.where(_SIGNS["full"]):
+        said = f"{subject(full, 'has', 'have')} no room left for data."
+        yield Finding(Tone.BAD, "A disk is full", said, fewer, more_room)
+    if failing := seen.where(_SIGNS["cannot store"]):
+        writes = many(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
+        yield Finding(
+            Tone.BAD,
+            "Writes were not stored",
+            f"{listed(failing)} could not store {writes} {LATELY}.",
+            "No. These writes have fewer replicas until they are repaired.",
+            f"Read the log of {listed(failing)}, and check the disk.",
+        )
+    if stalled := seen.where(_SIGNS["stalled"]):
+        said = f"{subject(stalled, 'stores', 'store')} nothing, although writes wait."
+        yield Finding(Tone.BAD, "A disk stands still", said, fewer, "Check the disk.")
+    if filling := seen.where(_SIGNS["nearly full"]) - full:
+        said = f"{subject(filling, 'has', 'have')} used over 90 % of the room for data."
+        wait = "Not for long. A full disk refuses writes."
+        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_room)
+    if damaged := seen.where(_SIGNS["damaged"]):
+        said = f"{listed(damaged)} found damaged records {LATELY}."
+        wait = "Not for long. They are replaced from other replicas, but the disk may be failing."
+        yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
+    if crowded := seen.where(lambda vitals: vitals.recent.hints_refused):
+        yield Finding(
+            Tone.WARN,
+            "Hints were refused",
+            f"{listed(crowded)} had no room for hints {LATELY}.",
+            "Not for long. Writes that need a stand-in may fail.",
+            "Start the nodes that are away, or raise `hints_bytes_max`.",
+        )
+
+
+def duplicates(seen: Evidence) -> Iterator[Finding]:
+    """Two processes with one name."""
+    if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
+        yield Finding(
+            Tone.BAD,
+            "Two processes have one name",
+            f"{subject(twice, 'runs', 'run')} twice.",
+            "No. Each of the two gets only a part of the writes.",
+            "Stop one of them; `dynamo status` says where they run.",
+        )
+
+
+def links(seen: Evidence) -> Iterator[Finding]:
+    """Nodes that some reach and others do not."""
+    running = {one.node for one in seen.situation.nodes} - seen.away
+    cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
+    if broken := sum(map(len, cut.values())):
+        worst = max(cut, key=lambda node: len(cut[node]))
+        others = broken - len(cut[worst])
+        end = f"; {many(others, 'more link is', 'more links are')} broken." if others else "."
+        yield Finding(
+            Tone.WARN,
+            "The network is partly broken",
+            f"{worst} cannot reach {listed(cut[worst])}{end}",
+            "For a while. Stand-ins take the writes, but reads may miss them meanwhile.",
+            "Check the network between these nodes.",
+        )
+
+
+def slow_nodes(seen: Evidence) -> Iterator[Finding]:
+    """Nodes that can be reached, but answer late or not at all."""
+    if slow := [one.node for one in seen.situation.nodes if is_slow(one)]:
+        yield Finding(
+            Tone.WARN,
+            "Answers are slow",
+            f"{subject(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
+            f"For a while. Requests that need {them(slow)} take longer.",
+            f"Check processor, disk and network of {listed(slow)}.",
+        )
+
+
+def is_slow(one: NodeHealth) -> bool:
+    """Whether a node is slow to answer the asked node, or most of its clients."""
+    if one.opinion != "up":
+        return False
+    times_ms = [one.answer_ms or 0]
+    if one.vitals is not None and one.vitals.requests_s >= _MEDIAN_REQUESTS_S_MIN:
+        times_ms += [one.vitals.latencies.get_p50_ms, one.vitals.latencies.put_p50_ms]
+    return max(times_ms) > SLOW_MS
+
+
+def silent_nodes(seen: Evidence) -> Iterator[Finding]:
+    """Nodes that can be reached, but did not say how they are."""
+    nodes = seen.situation.nodes
+    if silent := [n.node for n in nodes if n.opinion == "up" and not n.vitals and not is_slow(n)]:
+        yield Finding(
+            Tone.WARN,
+            "Not all is known",
+            f"{listed(silent)} can be reached, but gave no report.",
+            "For a moment, yes.",
+            f"If this lasts, read the log of {listed(silent)}.",
+        )
+
+
+def failed_requests(seen: Evidence) -> Iterator[Finding]:
+    """Unmet quorums, and refusals for overload."""
+    requests = seen.total(lambda vitals: vitals.recent.requests)
+    failed = seen.total(lambda vitals: vitals.recent.failed)
+    if failed <= NOTICED_SHARE * requests:
+        return
+    shed = seen.total(lambda vitals: vitals.recent.http_shed)
+    if 2 * shed > failed:
+        said = f"{many(shed, 'request was', 'requests were')} refused for overload {LATELY}."
+        to_do = "Send fewer requests, or add nodes."
+    else:
+        said = f"{many(failed - shed, 'request')} ended without a quorum {LATELY}."
+        to_do = "See under Traffic in the console why they failed."
+    tone = Tone.BAD if failed > ALARMING_SHARE * requests else Tone.WARN
+    yield Finding(tone, "Requests failed", said, "Not if it goes on.", to_do)

@@ -1,0 +1,94 @@
+"""Reports about all partitions: who serves them, who stands in, and whether replicas are equal."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+
+from msgspec import Struct
+
+from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.replica_counts import ReplicaCount
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.divergence import DivergenceReport
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.vitals import ReplicaSets, State
+
+
+class Partitions(Struct, frozen=True, kw_only=True):
+    """The nodes of each partition, for buckets with the default `n_val`.
+
+    Attributes:
+        replicas: for each partition the nodes that serve it, its owner first.
+        stand_ins: for each partition, the primaries that are replaced now, and by which node.
+    """
+
+    epoch: int
+    n_val: int
+    replicas: Sequence[Sequence[NodeId]]
+    stand_ins: Sequence[Mapping[NodeId, NodeId]]
+
+
+class Comparison(Struct, frozen=True, kw_only=True):
+    """How many partitions have equal replicas.
+
+    Attributes:
+        at_ms: when they were compared.
+        incomplete: partitions without a difference, of which not all replicas were compared.
+    """
+
+    at_ms: int
+    equal: int
+    incomplete: int
+    different: int
+
+
+def state_of(ring: Ring, node: NodeId) -> State:
+    """Whether a node waits for its share of the partitions, gets it, has it, or gives it up."""
+    placement = ring.placement
+    if placement is None or node not in placement.members:
+        return "waiting"
+    if node in placement.staying:
+        return "joining" if node in placement.joiners else "member"
+    return "waiting" if placement.members[node].state is SeatState.WAITS else "leaving"
+
+
+@lru_cache(maxsize=1)
+def _fewest(ring: Ring, n: int) -> ReplicaCount | None:
+    """Of the buckets whose `n_val` is changing to n, those that had the fewest replicas."""
+    if ring.placement is None or not ring.placement.resizing:
+        return None
+    return min((count for count in ring.placement.counts.values() if count.n == n), default=None)
+
+
+def _serving(ring: Ring, partition: int, n: int) -> list[NodeId]:
+    preference = ring.preference_list(partition, n, _fewest(ring, n))
+    return [node for node in preference.primaries if node not in preference.newcomers]
+
+
+@lru_cache(maxsize=8)
+def replica_sets(ring: Ring, n: int) -> ReplicaSets:
+    """The sets of nodes that serve partitions. A node that still copies one does not count."""
+    return Counter(frozenset(_serving(ring, p, n)) for p in range(ring.partitions))
+
+
+def partitions_of(ring: Ring, n: int, reachable: set[NodeId]) -> Partitions:
+    """The nodes of each partition."""
+    return Partitions(
+        epoch=ring.epoch,
+        n_val=n,
+        replicas=[_serving(ring, p, n) for p in range(ring.partitions)],
+        stand_ins=[
+            {primary: node for node, primary in ring.slots(p, n, reachable) if primary}
+            for p in range(ring.partitions)
+        ],
+    )
+
+
+def comparison_of(report: DivergenceReport, now_ms: int) -> Comparison:
+    """Count each partition once, although it is compared for each `n_val`."""
+    different = {one.partition for one in report.partitions if not one.equal}
+    incomplete = {one.partition for one in report.partitions if one.silent} - different
+    equal = {one.partition for one in report.partitions} - different - incomplete
+    return Comparison(
+        at_ms=now_ms, equal=len(equal), incomplete=len(incomplete), different=len(different)
+    )

@@ -1,0 +1,158 @@
+"""Rules of the verdict about replicas: too few of them, moving, or all in place."""
+
+from collections.abc import Iterator
+
+from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.wording import listed, many, subject, them
+
+SAFE = "Data is safe"
+
+
+def missing_replicas(seen: Evidence) -> Iterator[Finding]:
+    """Partitions with fewer live replicas than `n_val`; tells of the buckets that are worst off."""
+    usual = seen.situation.n_val
+    short = [n for n, live in seen.live.items() if min(live) < n]
+    if not short:
+        if seen.away:
+            said = f"{_away(seen)}, but no live replica is missing."
+            yield Finding(Tone.WARN, _safe(seen), said, "Yes.", f"Start {listed(seen.away)} again.")
+        return
+    n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
+    live = seen.live[n]
+    fewest = min(live)
+    count = live[fewest] if fewest < 2 else live.total() - live[n]
+    cause, to_do = _cause(seen, n)
+    which = "" if n == usual else f"in buckets with n_val {n}, "
+    said = f"{cause}: {which}{count:,} of {many(live.total(), 'partition')}"
+    said += " has" if count == 1 else " have"
+    hints = sum(seen.hints[node] for node in seen.away)
+    end = f"; {many(hints, 'write waits', 'writes wait')} for {them(seen.away)}." if hints else "."
+    if fewest == 0:
+        yield Finding(
+            Tone.BAD,
+            "Some data is out of reach",
+            f"{said} no live replica.",
+            "No. Keys in these partitions cannot be read, or seem to be missing, until a node that"
+            " has them on its disk is back.",
+            to_do,
+        )
+    elif fewest == 1:
+        yield Finding(
+            Tone.BAD,
+            "Data is at risk",
+            f"{said} 1 of {n} replicas left{end}",
+            "No. If one more node fails, some keys may be out of reach.",
+            f"{to_do} Stop and remove nothing else meanwhile.",
+        )
+    else:
+        most = max(replicas for replicas in live if replicas < n)
+        yield Finding(
+            Tone.WARN,
+            f"{SAFE}, with less in reserve",
+            f"{said} {_between(fewest, most)} of {n} replicas{end}",
+            f"Until morning, yes. {_reserve(seen, 'more node')}",
+            to_do,
+        )
+
+
+def _cause(seen: Evidence, n: int) -> tuple[str, str]:
+    """Why replicas are missing, and what to do about it."""
+    situation = seen.situation
+    refills = seen.refilling and subject(seen.refilling, "lost its disk", "lost their disks")
+    if seen.away:
+        to_do = f"Start {listed(seen.away)} again; the writes that wait follow by themselves."
+        if 2 * len(seen.away) >= len(situation.nodes):
+            to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
+        return (f"{_away(seen)}, and {refills}" if refills else _away(seen)), to_do
+    if refills:
+        return refills, "Wait: the data is being copied back from the other replicas."
+    if len(situation.nodes) < n:
+        nodes = many(len(situation.nodes), "node")
+        return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
+    return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
+
+
+def _away(seen: Evidence) -> str:
+    if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
+        return subject(seen.away, "is down", "are down")
+    return subject(seen.away, "does not answer", "do not answer")
+
+
+def _safe(seen: Evidence) -> str:
+    return SAFE if seen.fewest > 1 else "Some data has one copy"
+
+
+def _between(low: int, high: int) -> str:
+    return str(low) if low == high else f"{low} to {high}"
+
+
+def _reserve(seen: Evidence, node: str = "node") -> str:
+    if seen.fewest < 2:
+        return "Keys with one replica are out of reach if their node fails."
+    return f"{many(seen.fewest - 1, node)} may fail, and every partition still has a live replica."
+
+
+def moves(seen: Evidence) -> Iterator[Finding]:
+    """Partitions that move or wait, and nodes that wait to be taken in."""
+    moving = seen.situation.moving
+    changes = [
+        subject(nodes, f"{verb}s", verb)
+        for state, verb in (("joining", "join"), ("leaving", "leave"))
+        if (nodes := seen.in_state(state))
+    ]
+    change = ", ".join(changes) or "The placement changes"
+    if moving.partitions and (moving.lacks_majority or moving.waits):
+        awaited = "a majority of the members" if moving.lacks_majority else listed(moving.waits)
+        obstacles = [f"{n}: {why}." for n, why in moving.waits.items() if n in seen.vitals]
+        to_do = obstacles[0] if obstacles else "It goes on when the nodes answer again."
+        yield Finding(
+            Tone.WARN,
+            "A move waits",
+            f"{change}, but the move waits for {awaited}.",
+            "Yes. Until a partition has moved, its old replicas keep it.",
+            f"{to_do} `dynamo cluster status` tells more.",
+        )
+    elif moving.partitions:
+        yield Finding(
+            Tone.OK,
+            _safe(seen),
+            f"{change}: {many(moving.partitions, 'partition is', 'partitions are')} moving.",
+            f"Yes. {_reserve(seen)}",
+            "Nothing. This ends by itself.",
+        )
+    if waiting := seen.in_state("waiting"):
+        yield Finding(
+            Tone.OK,
+            _safe(seen),
+            f"{subject(waiting, 'waits', 'wait')} to be taken in.",
+            f"Yes. {_reserve(seen)}",
+            f"If this lasts, run `dynamo cluster change --join {min(waiting)}`.",
+        )
+
+
+def handoff(seen: Evidence) -> Iterator[Finding]:
+    """Hints for members that are back."""
+    if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
+        writes = many(sum(seen.hints[n] for n in back), "write is on its", "writes are on their")
+        said = f"{writes} way to {listed(back)}."
+        yield Finding(Tone.OK, _safe(seen), said, "Yes. This ends by itself.", "Nothing.")
+
+
+def all_in_place(seen: Evidence) -> Finding:
+    """What is said if no rule finds anything."""
+    nodes, most = len(seen.situation.nodes), max(seen.live)
+    if len(seen.where(lambda vitals: vitals.is_empty)) == nodes:
+        said = "No data yet: the first write can come."
+        return Finding(Tone.OK, "Ready", said, "Nothing waits.", "Store a first key.")
+    if most == 1:
+        what = "All data" if nodes == 1 else "Each key"
+        return Finding(
+            Tone.WARN,
+            "One copy of everything",
+            f"{what} is on one node: if its disk fails, the data is gone.",
+            "For trying things out, yes. Not for data that matters.",
+            "Run three nodes or more, and set n_val to 3.",
+        )
+    end = "." if seen.fewest == most else ", as many as its bucket asks for."
+    said = f"All data has {_between(seen.fewest, most)} live replicas{end}"
+    return Finding(Tone.OK, _safe(seen), said, f"Nothing waits. {_reserve(seen)}", "Nothing.")

@@ -1,0 +1,142 @@
+"""The hot keys and the slow and failed requests of a cluster, from those of each node."""
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal
+
+from msgspec import Struct
+
+from dynamo.core.ids import Key, NodeId
+from dynamo.core.receipts import decode_receipt, encode_receipt
+from dynamo.core.reports.vitals import Amount, Whole
+from dynamo.errors import CodecError
+
+COUNTED_KEYS_MAX: Final = 256
+HOT_KEYS_MAX: Final = 10
+
+REQUESTS_MAX: Final = 10
+"""Of slow and of failed requests each, so that a flood of one kind does not hide the other."""
+
+Name = tuple[str, str, str]
+"""Bucket type, bucket and key; bytes that are not UTF-8 are surrogates."""
+
+
+class FrequentKeys:
+    """Counts keys in bounded memory (Misra and Gries, "Finding repeated elements", 1982).
+
+    Attributes:
+        counts: each is too low by at most the number of additions / `COUNTED_KEYS_MAX`.
+    """
+
+    def __init__(self) -> None:
+        self.counts: dict[Key, int] = {}
+
+    def add(self, key: Key) -> None:
+        """Count a key once, in amortised constant time."""
+        counts = self.counts
+        if key in counts or len(counts) < COUNTED_KEYS_MAX:
+            counts[key] = counts.get(key, 0) + 1
+        else:
+            self.counts = {other: count - 1 for other, count in counts.items() if count > 1}
+
+
+class NodeRequest(Struct, frozen=True, array_like=True):
+    """A slow or failed request as its node reports it, with the receipt still encoded."""
+
+    age_ms: Whole
+    name: Name
+    kind: Literal["get", "put", "delete"]
+    took_ms: Amount
+    error: str | None
+    receipt: str
+
+
+class NodeTraffic(Struct, frozen=True, kw_only=True):
+    """The traffic of one node; `hot` has reads and writes a second of each key."""
+
+    requests_s: Amount
+    hot: Sequence[tuple[Name, Amount, Amount]]
+    notable: Sequence[NodeRequest]
+
+
+class _Named(Struct, frozen=True):
+    bucket_type: str
+    bucket: str
+    key: str
+
+
+class HotKey(_Named, frozen=True):
+    """A key with its reads and writes a second."""
+
+    gets_s: float
+    puts_s: float
+
+
+class NotableRequest(_Named, frozen=True):
+    """A request that was slow or failed.
+
+    Attributes:
+        node: the node that reported it.
+        at_ms: when it ended.
+        receipt: as in `X-Dynamo-Replicas`, with what was known when it ended.
+    """
+
+    node: NodeId
+    at_ms: int
+    kind: Literal["get", "put", "delete"]
+    took_ms: float
+    error: str | None
+    receipt: Mapping[str, Any]
+
+
+class Traffic(Struct, frozen=True, kw_only=True):
+    """What clients ask for most, and what went badly.
+
+    Attributes:
+        requests_s: all requests a second, estimated from the same sample as `hot`.
+        hot: of the last half to whole minute, the hottest first.
+        notable: the last slow and the last failed requests of the last hour, the newest first.
+        silent: nodes that did not answer; their requests are missing.
+    """
+
+    requests_s: float
+    hot: Sequence[HotKey]
+    notable: Sequence[NotableRequest]
+    silent: Sequence[NodeId]
+
+
+def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
+    """Add up the traffic of all nodes."""
+    told = {node: report for node, report in reports.items() if report is not None}
+    gets, puts = Counter[Name](), Counter[Name]()  # in hundredths a second
+    for report in told.values():
+        for name, gets_s, puts_s in report.hot:
+            gets[name] += round(100 * gets_s)
+            puts[name] += round(100 * puts_s)
+    requests = [(node, request) for node, report in told.items() for request in report.notable]
+    shown, kinds = [], Counter[bool]()
+    for node, request in sorted(requests, key=lambda pair: pair[1].age_ms):
+        kinds[request.error is None] += 1
+        if kinds[request.error is None] <= REQUESTS_MAX:
+            shown.append(_notable(node, request, now_ms))
+    return Traffic(
+        requests_s=round(sum(report.requests_s for report in told.values()), 2),
+        hot=[
+            HotKey(*name, gets[name] / 100, puts[name] / 100)
+            for name, _ in (gets + puts).most_common(HOT_KEYS_MAX)
+        ],
+        notable=shown,
+        silent=[node for node in reports if node not in told],
+    )
+
+
+def _notable(node: NodeId, request: NodeRequest, now_ms: int) -> NotableRequest:
+    try:
+        receipt = json.loads(encode_receipt(decode_receipt(request.receipt)))
+    except CodecError:
+        receipt = {}
+    at_ms = now_ms - request.age_ms
+    return NotableRequest(
+        *request.name, node, at_ms, request.kind, request.took_ms, request.error, receipt
+    )

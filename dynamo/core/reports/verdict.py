@@ -1,0 +1,111 @@
+"""The verdict: whether data is safe, whether that can wait, and what to do.
+
+The console and `dynamo status` both show what `judge` returns. Each rule looks for one kind of
+trouble. The most urgent finding is the sentence, and the others follow it, so none hides another.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from dynamo.core.ids import NodeId
+from dynamo.core.reports import node_rules, replica_rules
+from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
+from dynamo.core.reports.wording import listed, many
+
+_RULES: Final = (
+    replica_rules.missing_replicas,
+    node_rules.disks,
+    node_rules.duplicates,
+    node_rules.links,
+    node_rules.slow_nodes,
+    node_rules.silent_nodes,
+    replica_rules.moves,
+    node_rules.failed_requests,
+    replica_rules.handoff,
+)
+"""Causes come before their effects; this order decides between equally urgent findings."""
+
+
+class Verdict(Finding, frozen=True):
+    """The state of a cluster in words: its most urgent finding, and the others.
+
+    Attributes:
+        clients: whether clients notice.
+        also: the other findings, the most urgent first.
+        unknown: what is not known because nodes are silent; empty if all answered.
+        live: how many partitions have 0, 1, ... live replicas, up to the default `n_val`.
+        away: members that no node that answered can reach.
+        troubles: nodes that run but have some trouble, with a word or two for it.
+        removable: the only node that is down, if all its partitions have another live replica.
+    """
+
+    clients: str
+    also: Sequence[Finding]
+    unknown: str
+    live: Sequence[int]
+    away: Sequence[NodeId]
+    troubles: Mapping[NodeId, str]
+    removable: NodeId | None
+
+
+class Health(Struct, frozen=True, kw_only=True):
+    """The verdict on a cluster, and what it follows from.
+
+    Attributes:
+        node: the asked node.
+        at_ms: its wall clock when the others had answered.
+        epoch: of its placement.
+    """
+
+    node: NodeId
+    cluster: str
+    at_ms: int
+    epoch: int
+    verdict: Verdict
+    nodes: Sequence[NodeHealth]
+    moving: Moving
+
+
+def judge(situation: Situation) -> Verdict:
+    """The verdict on a cluster."""
+    seen = Evidence(situation)
+    findings = [finding for rule in _RULES for finding in rule(seen)]
+    findings.sort(key=lambda finding: list(Tone).index(finding.tone))
+    first, *also = findings or [replica_rules.all_in_place(seen)]
+    silent = [one.node for one in situation.nodes if one.vitals is None]
+    down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
+    is_removable = len(down) == len(seen.away) == 1 and seen.fewest and len(situation.nodes) > 2
+    return Verdict(
+        tone=first.tone,
+        meaning=first.meaning,
+        sentence=first.sentence,
+        can_wait=first.can_wait,
+        to_do=first.to_do,
+        clients=_clients(seen),
+        also=also,
+        unknown=f"Requests, hints and disk of {listed(silent)} are not known." if silent else "",
+        live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
+        away=sorted(seen.away),
+        troubles={one.node: word for one in situation.nodes if (word := node_rules.trouble(one))},
+        removable=down[0] if is_removable else None,
+    )
+
+
+def _clients(seen: Evidence) -> str:
+    requests = seen.total(lambda vitals: vitals.recent.requests)
+    failed = seen.total(lambda vitals: vitals.recent.failed)
+    counted = f"{failed:,} of {many(requests, 'request')} failed {node_rules.LATELY}."
+    if failed > node_rules.NOTICED_SHARE * requests:
+        return f"Yes: {counted}"
+    if not seen.fewest:
+        return f'They may: a stand-in answers "not found" for a key that exists. {counted}'
+    if not requests:
+        return f"No request was counted {node_rules.LATELY}."
+    if any(map(node_rules.is_slow, seen.situation.nodes)):
+        return f"Some wait longer; {counted}"
+    if failed:
+        return f"Hardly: {counted}"
+    return f"Not at the other nodes: {counted}" if seen.away else f"No: {counted}"

@@ -1,0 +1,151 @@
+"""The state of each node and of the cluster, as the verdict needs it."""
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from dynamo.core.ids import NodeId
+
+Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Amount = Annotated[float, Meta(ge=0, le=1e18)]
+"""Numbers that peers send have bounds, so that sums and ratios of them are finite."""
+
+State = Literal["waiting", "joining", "member", "leaving"]
+
+RECENT_MIN = 5
+"""For so many minutes a failure is mentioned."""
+
+
+class Counts(Struct, frozen=True, kw_only=True):
+    """What a node counted in some period, by the names of its figures.
+
+    Attributes:
+        http_shed: requests refused for overload; they are not among the gets and puts.
+    """
+
+    node_gets: Whole = 0
+    node_puts: Whole = 0
+    reads_unmet: Whole = 0
+    writes_unmet: Whole = 0
+    http_shed: Whole = 0
+    commits_failed: Whole = 0
+    hints_refused: Whole = 0
+    corrupted_records: Whole = 0
+
+    @property
+    def failed(self) -> int:
+        """Requests that failed or were refused."""
+        return self.reads_unmet + self.writes_unmet + self.http_shed
+
+    @property
+    def requests(self) -> int:
+        """All requests. A write can fail before it counts as one."""
+        return max(self.node_gets + self.node_puts + self.http_shed, self.failed)
+
+
+class Latencies(Struct, frozen=True, kw_only=True):
+    """How long requests took in the last half to whole minute; 0 without requests."""
+
+    get_p50_ms: Amount = 0
+    get_p99_ms: Amount = 0
+    put_p50_ms: Amount = 0
+    put_p99_ms: Amount = 0
+
+
+class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
+    """The hints that a node keeps for another."""
+
+    target: NodeId
+    hints: Whole
+    size_bytes: Whole = 0
+    oldest_age_s: Amount | None = None
+
+
+class Vitals(Struct, frozen=True, kw_only=True):
+    """What a node says of itself.
+
+    Attributes:
+        unreached: the members that it cannot reach.
+        recent: counts of the last five minutes, or since its start.
+        requests_s: requests a second in the last minute.
+        held_bytes: the size of its store.
+        room_bytes: how much more fits.
+        stalled_s: for at least so long writes have waited for its disk, and none was stored.
+        refills: it lost its disk and does not have all its data back.
+        is_empty: it surely holds no key.
+        keys_repaired: by reads and by anti-entropy, since its start.
+        pacing_rate: units of background work that it allows a second.
+    """
+
+    unreached: Sequence[NodeId] = ()
+    recent: Counts = Counts()
+    requests_s: Amount = 0
+    latencies: Latencies = Latencies()
+    held_bytes: Whole
+    room_bytes: Whole
+    stalled_s: Amount = 0
+    hints: Sequence[KeptHints] = ()
+    refills: bool = False
+    is_empty: bool = False
+    keys_repaired: Whole = 0
+    pacing_rate: Amount = 0
+
+
+class NodeHealth(Struct, frozen=True, kw_only=True):
+    """One member, as the asked node sees it.
+
+    Attributes:
+        state: `waiting` to be taken in, `joining` or `leaving` while its data moves, or `member`.
+        partitions: of how many it serves a replica.
+        away_since_ms: since when the asked node has not reached it.
+        answer_ms: the shortest time that it took to answer lately.
+        duplicate: where a second process runs under its name.
+        vitals: null if it did not answer.
+    """
+
+    node: NodeId
+    state: State = "member"
+    opinion: str = "up"
+    zone: str = ""
+    http: str = ""
+    partitions: int = 0
+    away_since_ms: int | None = None
+    answer_ms: float | None = None
+    duplicate: str | None = None
+    vitals: Vitals | None = None
+
+
+class Moving(Struct, frozen=True, kw_only=True):
+    """The move that is under way.
+
+    Attributes:
+        partitions: how many move.
+        waits: the nodes that hold it up, each with the reason.
+        lacks_majority: too few members can be reached to decide the next placement.
+    """
+
+    partitions: int = 0
+    waits: Mapping[NodeId, str] = {}
+    lacks_majority: bool = False
+
+
+ReplicaSets = Mapping[frozenset[NodeId], int]
+"""The sets of nodes that serve partitions, and how many partitions each set serves."""
+
+
+class Situation(Struct, frozen=True, kw_only=True):
+    """All that the verdict follows from.
+
+    Attributes:
+        me: the node that asked the others.
+        nodes: the members that are not removed.
+        n_val: of buckets that have none of their own.
+        replica_sets: for each `n_val` that a bucket has.
+    """
+
+    me: NodeId
+    nodes: Sequence[NodeHealth]
+    n_val: int
+    replica_sets: Mapping[int, ReplicaSets]
+    moving: Moving = Moving()

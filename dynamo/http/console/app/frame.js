@@ -1,0 +1,80 @@
+// What surrounds the views, and what replaces them while the node does not answer.
+
+import { h } from "../lib/dom.js";
+import { byName, clock, duration, listed } from "../lib/format.js";
+import { shortPath } from "../lib/names.js";
+import { sign } from "../lib/widgets.js";
+
+const OTHERS_NAMED = 4;
+
+export function banner({ health, name }, views, current) {
+  const { tone, away, meaning } = health.verdict;
+  const isWarning = tone !== "ok" && current !== views[0];
+  const link = (view) => {
+    const href = view.takesKey && name ? `#${view.id}/${shortPath(name)}` : `#${view.id}`;
+    return h("a", { href, "aria-current": view === current && "page" }, view.title);
+  };
+  const others = otherConsoles(health);
+  return h(
+    "div",
+    h(
+      "button.skip",
+      { onclick: () => document.querySelector("main").focus() },
+      "Skip to the content",
+    ),
+    h("strong", health.cluster),
+    h("nav", { "aria-label": "Views" }, views.map(link)),
+    isWarning &&
+      h(
+        "a.warning",
+        { href: "#overview" },
+        sign(tone, away.length ? `${listed(away)} away` : meaning),
+      ),
+    h(
+      "details.seen-from",
+      h("summary", h("span", "seen from "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
+      h("div", others.length ? others : "No other node is up."),
+    ),
+  );
+}
+
+function otherConsoles(health) {
+  return health.nodes
+    .filter((one) => one.node !== health.node && one.opinion === "up")
+    .sort((a, b) => byName(a.node, b.node))
+    .map(({ node, http }) =>
+      h("a", { key: node, href: `http://${http}/console${location.hash}` }, `open ${node}`),
+    );
+}
+
+export function silenceNotice(health, ageMs, error) {
+  const others = otherConsoles(health).slice(0, OTHERS_NAMED);
+  return h(
+    "section.state.warn",
+    h("h2.large", `${health.node} has not answered for ${duration(ageMs)}.`),
+    h(
+      "p",
+      { role: "alert" },
+      error.status > 0 && `(${error.message}) `,
+      "All below is older than that.",
+      others.map((link, at) => [at ? ", " : " The others may be well: ", link]),
+    ),
+  );
+}
+
+export function withoutAnswer(error) {
+  const notice = (tone, title, text) => h(`section.state.${tone}`, h("h1", title), h("p", text));
+  if (!error)
+    return notice("ok", `Asking ${location.host} …`, "Usually this takes less than a second.");
+  if ([401, 403].includes(error.status))
+    return notice("warn", "You may not see this cluster.", error.message);
+  return notice("warn", `${location.host} cannot tell yet. This page keeps asking.`, error.message);
+}
+
+export function rightsNote(rights) {
+  if (rights?.may_write === false) return "You may look, not change.";
+  return (
+    rights?.authentication === "none" &&
+    "There is no authentication: whoever reaches this port may read and change everything."
+  );
+}

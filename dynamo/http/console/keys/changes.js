@@ -1,0 +1,101 @@
+// The requests that store and delete a key. Each carries the context of the values on the page.
+
+import { confirmChange } from "../lib/confirm.js";
+import { h } from "../lib/dom.js";
+import { listed, many } from "../lib/format.js";
+import { asHeader, encode, label, objectPath } from "../lib/names.js";
+import { essence, linesOf } from "./values.js";
+
+const LOSSES_MAX = 8;
+
+export const inPlace = ({ length }) =>
+  ["as the first value", "in place of the old value"][length] ?? `in place of all ${length}`;
+
+/** The headers that store a sibling's metadata again. */
+export function metadataOf({ content_encoding, meta, indexes, links }) {
+  return [
+    ...(content_encoding ? [["Content-Encoding", content_encoding]] : []),
+    ...meta.map(([name, text]) => [`X-Riak-Meta-${name}`, text]),
+    ...indexes.map(([field, term]) => [`X-Riak-Index-${field}`, term]),
+    ...links
+      .map((link) => link.map(encode))
+      .map(([bucket, key, tag]) => ["Link", `</buckets/${bucket}/keys/${key}>; riaktag="${tag}"`]),
+  ];
+}
+
+/** Ask before `body`, a text or the bytes of `base`, is stored with the metadata of `base`. */
+export function confirmStore(target, { body, type, base }) {
+  const { key, values } = target;
+  const metadata = base ? metadataOf(base) : [];
+  const headers = [["Content-Type", type], ...metadata].map(([name, text]) => [
+    name,
+    asHeader(text),
+  ]);
+  const isText = typeof body === "string";
+  const comparable = (lines, pairs) => [
+    ...lines.map(essence),
+    ...pairs.map((pair) => pair.join(": ")),
+  ];
+  const kept = new Set(comparable(isText ? linesOf(body, type) : [], metadata));
+  const lost = values
+    .filter((value) => value.bytes !== body)
+    .flatMap((value) =>
+      value.text == null
+        ? `a whole value of ${many(value.size_bytes, "byte")}, ${value.content_type}`
+        : comparable(value.lines, metadataOf(value)).filter((line) => line && !kept.has(line)),
+    );
+  confirmChange({
+    title: `Store this ${inPlace(values)}?`,
+    explanation: values.length > 0 && [losses([...new Set(lost)]), unseenWrites(key)],
+    action: "Store",
+    ...write(target, { method: "PUT", headers, body }, "Stored"),
+  });
+}
+
+export function confirmDelete(target) {
+  confirmChange({
+    title: `Delete ${label(target.name)}?`,
+    explanation: [
+      h("p", `${many(target.values.length, "value")} will be gone. This cannot be undone.`),
+      unseenWrites(target.key),
+    ],
+    action: "Delete",
+    isDangerous: true,
+    ...write(target, { method: "DELETE", headers: [] }, "Deleted"),
+  });
+}
+
+function write({ name, key, onChanged }, request, done) {
+  const seen = key.context ? ["X-Riak-Vclock", key.context] : ["If-None-Match", "*"];
+  return {
+    requests: [
+      { ...request, path: `${objectPath(name)}?trace=true`, headers: [...request.headers, seen] },
+    ],
+    onDone(response) {
+      onChanged();
+      const replicas = JSON.parse(response.headers.get("X-Dynamo-Replicas"))?.write?.replicas ?? [];
+      const nodes = replicas.filter((one) => one.answer === "stored").map((one) => one.node);
+      return nodes.length ? `${done} on ${listed(nodes)}.` : `${done}.`;
+    },
+  };
+}
+
+function losses(lines) {
+  if (!lines.length) return h("p", "Every line that is there now is in the new value, too.");
+  return [
+    h("p", "This will be gone:"),
+    h(
+      "ul",
+      lines.slice(0, LOSSES_MAX).map((line) => h("li", h("code", `− ${line.slice(0, 120)}`))),
+      lines.length > LOSSES_MAX && h("li", `and ${lines.length - LOSSES_MAX} more`),
+    ),
+  ];
+}
+
+const unseenWrites = ({ allow_mult }) =>
+  h(
+    "p.muted",
+    allow_mult
+      ? "A write that is not shown on this page stays, as a sibling."
+      : "This bucket keeps no siblings: a write made since you looked is replaced, too.",
+  );

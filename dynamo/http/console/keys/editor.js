@@ -1,0 +1,155 @@
+// The siblings of a key side by side, and the form that replaces them.
+
+import { h, redraw } from "../lib/dom.js";
+import { many, moment, size } from "../lib/format.js";
+import { shortPath } from "../lib/names.js";
+import { heading } from "../lib/widgets.js";
+import { confirmDelete, confirmStore, inPlace, metadataOf } from "./changes.js";
+import { essence, isJson, isJsonType, opened, union } from "./values.js";
+
+const LINES_MAX = 300;
+
+/** What is being written. `base` is the sibling whose metadata it will have. */
+let draft = null;
+
+function draftFor(name, key) {
+  if (draft?.key === key) return draft;
+  const siblings = key.siblings.map(opened);
+  const values = siblings.filter((sibling) => !sibling.deleted);
+  const sets = values.map((value) => new Set(value.lines.map(essence)));
+  const isCommon = (line) => sets.every((set) => set.has(essence(line)));
+  const merged = union(values);
+  const base = values.find((value) => value.text != null);
+  const proposal = {
+    base,
+    text: merged ?? base?.text ?? "",
+    type: base?.content_type ?? "text/plain",
+    origin: merged ? "all that any of them has" : base && `value ${siblings.indexOf(base) + 1}`,
+  };
+  // A new look at the same key keeps what was typed.
+  const written = draft?.isEdited && draft.id === shortPath(name) ? draft : proposal;
+  return { ...written, id: shortPath(name), key, siblings, values, isCommon };
+}
+
+function edit(changes) {
+  Object.assign(draft, { isEdited: true, origin: null }, changes);
+  document.getElementById("value").setCustomValidity("");
+  redraw();
+}
+
+export function editor({ name, mayWrite }, key, reload) {
+  draft = draftFor(name, key);
+  const { siblings, values } = draft;
+  const onChanged = () => {
+    draft.isEdited = false;
+    reload();
+  };
+  const target = { name, key, values, onChanged };
+  const isConflict = values.length > 0 && siblings.length > 1;
+  const fields = form(target, isConflict, mayWrite);
+  return h(
+    "section",
+    { key: draft.id },
+    values.length > 0 && [
+      isConflict
+        ? heading("The values", "• marks lines that are not in all of them")
+        : heading("The value"),
+      h(
+        "div.values",
+        siblings.map((sibling, at) => siblingCard(sibling, isConflict && at + 1, target, mayWrite)),
+      ),
+    ],
+    values.length > 0 && !isConflict
+      ? h("details.change", h("summary", "Change or delete it"), fields)
+      : fields,
+  );
+}
+
+function siblingCard(sibling, number, target, mayWrite) {
+  const { deleted, lines, text, bytes, content_type: type, is_whole } = sibling;
+  const title = deleted ? "A delete" : number ? `Value ${number}` : type;
+  const take = () => {
+    if (deleted) return confirmDelete(target);
+    if (text == null) return confirmStore(target, { body: bytes, type, base: sibling });
+    edit({ text, type, base: sibling, origin: `value ${number}` });
+    document.getElementById("value").focus();
+  };
+  return h(
+    "article.value",
+    h("div", h("h3", title), h("span.muted", `${moment(sibling.modified_at_ms)} UTC`)),
+    h(
+      "pre",
+      { tabindex: 0 },
+      deleted
+        ? h("span.muted", "A client deleted the key.")
+        : lines.slice(0, LINES_MAX).map((line) => h(draft.isCommon(line) ? "span" : "mark", line)),
+      lines.length > LINES_MAX &&
+        h("span.muted", `… and ${many(lines.length - LINES_MAX, "more line")}`),
+    ),
+    metadataOf(sibling).map((pair) => h("p.note", pair.join(": "))),
+    !is_whole &&
+      h("p.note", "Only its beginning, without metadata; ", h("code", "dynamo get"), " shows all."),
+    h(
+      "div",
+      h("span.muted", !deleted && [size(sibling.size_bytes), number && `, ${type}`]),
+      number &&
+        h(
+          "button",
+          { disabled: !mayWrite || !is_whole, onclick: take },
+          text == null ? "Keep this one…" : "Take this one",
+        ),
+    ),
+  );
+}
+
+function form(target, isConflict, mayWrite) {
+  const { values, text, type, base, origin } = draft;
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const area = event.target.elements.value;
+    area.setCustomValidity(isJsonType(type) && !isJson(text) ? "This is not valid JSON." : "");
+    if (area.reportValidity()) confirmStore(target, { body: text, type, base });
+  };
+  const title = isConflict ? "Settle it" : values.length ? "New value" : "Store a value";
+  const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
+  const note =
+    values.length && !base
+      ? "What is stored cannot be edited here, only replaced"
+      : isConflict && origin && `Filled in: ${origin}`;
+  return h(
+    "form.editor",
+    { onsubmit },
+    heading(h("label", { for: "value" }, title), note),
+    h(
+      "fieldset",
+      { disabled: !mayWrite },
+      h("textarea", {
+        id: "value",
+        rows,
+        spellcheck: "false",
+        value: text,
+        oninput: (event) => edit({ text: event.target.value }),
+      }),
+      h(
+        "div.fields",
+        h(
+          "label",
+          "Content type",
+          h("input", {
+            value: type,
+            required: true,
+            oninput: (event) => edit({ type: event.target.value }),
+          }),
+        ),
+        h("button.primary", `Store ${inPlace(values)}…`),
+        values.length > 0 &&
+          h(
+            "button.danger",
+            { type: "button", onclick: () => confirmDelete(target) },
+            "Delete the key…",
+          ),
+      ),
+    ),
+    !mayWrite && h("p.note", "You may look, not change."),
+  );
+}

@@ -1,0 +1,101 @@
+// The bucket types, and the form that creates and activates one.
+
+import { answer, askAgain } from "../lib/answers.js";
+import { confirmChange } from "../lib/confirm.js";
+import { h } from "../lib/dom.js";
+import { many } from "../lib/format.js";
+import { encode } from "../lib/names.js";
+import { card, heading } from "../lib/widgets.js";
+
+const PATH = "/admin/bucket-types";
+
+const CONFLICTS = {
+  "Keep all, as siblings": { allow_mult: true },
+  "Show the newest": { allow_mult: false },
+  "Last write wins": { allow_mult: false, last_write_wins: true, dvv_enabled: false },
+};
+
+export function bucketTypes(current, mayWrite, choose) {
+  const item = ({ name, active }) =>
+    h(
+      "li",
+      { key: name },
+      active
+        ? h(
+            "button.link",
+            { "aria-pressed": String(name === current), onclick: () => choose(name) },
+            h("bdi", name),
+          )
+        : [
+            h("bdi", name),
+            h("span.muted", " is not active. "),
+            h(
+              "button.link",
+              { disabled: !mayWrite, onclick: () => activate(name, "Activate", []) },
+              "Activate…",
+            ),
+          ],
+    );
+  return card("Bucket types", answer(PATH, { everyS: 10 }), ({ types }) => [
+    heading(many(types.length, "bucket type")),
+    h("ul.picks", types.map(item)),
+    h("details.change", h("summary", "Create a bucket type"), form(mayWrite)),
+  ]);
+}
+
+function form(mayWrite) {
+  return h(
+    "form.editor",
+    { onsubmit: create },
+    h(
+      "fieldset.fields",
+      { disabled: !mayWrite },
+      h("label", "Name", h("input", { name: "type", required: true, autocomplete: "off" })),
+      h(
+        "label",
+        "Replicas (n_val)",
+        h("input", { name: "n_val", type: "number", min: 1, placeholder: "the default" }),
+      ),
+      h(
+        "label",
+        "Concurrent writes",
+        h(
+          "select",
+          { name: "conflicts" },
+          Object.keys(CONFLICTS).map((text) => h("option", text)),
+        ),
+      ),
+      h("button.primary", "Create…"),
+    ),
+    !mayWrite && h("p.note", "You may look, not change."),
+  );
+}
+
+function create(event) {
+  event.preventDefault();
+  const { type, n_val, conflicts } = Object.fromEntries(new FormData(event.target));
+  const body = JSON.stringify({
+    props: { ...CONFLICTS[conflicts], n_val: Number(n_val) || undefined },
+  });
+  activate(type, "Create", [
+    {
+      method: "PUT",
+      path: `${PATH}/${encode(type)}`,
+      headers: [["Content-Type", "application/json"]],
+      body,
+    },
+  ]);
+}
+
+function activate(name, action, before) {
+  confirmChange({
+    title: `${action} the bucket type ${name}?`,
+    explanation: h("p", "To activate it, every node must answer. A type cannot be deleted."),
+    requests: [...before, { method: "POST", path: `${PATH}/${encode(name)}/activate` }],
+    action,
+    onDone() {
+      askAgain(PATH);
+      return `The bucket type ${name} is active.`;
+    },
+  });
+}

@@ -1,0 +1,95 @@
+// Stored values as text. JSON is handled as tokens and never converted, because JavaScript would
+// round its large numbers and reorder its names.
+
+const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
+const HEX_BYTES_MAX = 256;
+const INDENT_MAX = 20;
+
+const opens = (token) => token === "[" || token === "{";
+const closes = (token) => token === "]" || token === "}";
+
+export const isJsonType = (type) => /^application\/([\w.-]+\+)?json\b/i.test(type);
+
+export function isJson(text) {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** A sibling with its `bytes`, its `lines` to show, and its `text` if that can be edited. */
+export function opened(sibling) {
+  const bytes = Uint8Array.from(atob(sibling.body_base64), (character) => character.charCodeAt(0));
+  const text = sibling.content_encoding ? null : textOf(bytes, sibling.is_whole);
+  const lines = text == null ? hexLines(bytes) : linesOf(text, sibling.content_type);
+  // A text area would change carriage returns.
+  const isEditable = sibling.is_whole && !sibling.deleted && !text?.includes("\r");
+  return { ...sibling, bytes, lines, text: isEditable ? text : null };
+}
+
+function textOf(bytes, isWhole) {
+  try {
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes, {
+      stream: !isWhole,
+    });
+    return /[\0-\x08\x0e-\x1f]/.test(text) ? null : text;
+  } catch {
+    return null;
+  }
+}
+
+function hexLines(bytes) {
+  const hex = [...bytes.slice(0, HEX_BYTES_MAX)].map((byte) => byte.toString(16).padStart(2, "0"));
+  return [
+    ...(hex.join(" ").match(/.{1,24}/g) ?? []),
+    ...(bytes.length > HEX_BYTES_MAX ? ["…"] : []),
+  ];
+}
+
+export function linesOf(text, type) {
+  return (isJsonType(type) && isJson(text) ? indented(text) : text).split(/\r?\n/);
+}
+
+/** A line as it is compared with those of other values. */
+export const essence = (line) => line.trim().replace(/,$/, "");
+
+function indented(json) {
+  let depth = 0;
+  const spaced = (token, at, tokens) => {
+    const before = tokens[at - 1];
+    depth += opens(before) - closes(token);
+    if (before === "," || opens(before) !== closes(token))
+      return `\n${"  ".repeat(Math.min(depth, INDENT_MAX))}${token}`;
+    return before === ":" ? ` ${token}` : token;
+  };
+  return json.match(TOKEN).map(spaced).join("");
+}
+
+/** The union of values that are all JSON arrays, as text; otherwise null. */
+export function union(values) {
+  const isArray = ({ text, content_type }) =>
+    isJsonType(content_type) && text?.trimStart().startsWith("[") && isJson(text);
+  if (values.length < 2 || !values.every(isArray)) return null;
+  // An element that a value has twice stays twice.
+  const merged = new Map();
+  for (const { text } of values) {
+    const times = new Map();
+    for (const element of elements(text)) {
+      times.set(element, (times.get(element) ?? 0) + 1);
+      merged.set(`${times.get(element)} ${element}`, element);
+    }
+  }
+  return indented(`[${[...merged.values()].join(",")}]`);
+}
+
+function elements(array) {
+  const found = [""];
+  let depth = 0;
+  for (const token of array.match(TOKEN).slice(1, -1)) {
+    depth += opens(token) - closes(token);
+    found.push(token === "," && !depth ? "" : found.pop() + token);
+  }
+  return found.filter(Boolean);
+}

@@ -1,0 +1,112 @@
+// Keys: what each node holds of one key; without a key, the buckets.
+
+import { answer, askAgain } from "../lib/answers.js";
+import { h } from "../lib/dom.js";
+import { clock, duration, listed, many } from "../lib/format.js";
+import { label, shortPath } from "../lib/names.js";
+import { caveat, columns, keyField, sign } from "../lib/widgets.js";
+import { bucketLists } from "./buckets.js";
+import { editor } from "./editor.js";
+
+export function keysView(page) {
+  const { name, health } = page;
+  const path = name && `/admin/copies/${shortPath(name)}`;
+  const reload = () => askAgain(path);
+  const field = keyField("keys", name, "Look up", reload);
+  if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
+  // Never polled: a write must replace only the values that its author has looked at.
+  const entry = answer(path);
+  const key = entry.data;
+  return [
+    field,
+    h(
+      "section",
+      h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
+      key && [
+        h(
+          "p.lead",
+          remarks(key),
+          h("a", { href: `#ring/${shortPath(name)}` }, `See its way to partition ${key.partition}`),
+          ".",
+        ),
+        h(
+          "table.stacking",
+          columns(["Node", "As", "Holds", "Version", "Newest write"]),
+          h(
+            "tbody",
+            key.copies.map((copy) => row(copy, health.at_ms)),
+          ),
+        ),
+        h(
+          "p.note",
+          `As it was ${duration(performance.now() - entry.receivedMs)} ago. `,
+          h("button.link", { onclick: reload }, "Look again"),
+        ),
+      ],
+      caveat(entry),
+    ),
+    key && editor(page, key, reload),
+  ];
+}
+
+function headline({ siblings, copies, context, allow_mult }) {
+  const values = siblings.filter((sibling) => !sibling.deleted).length;
+  if (!context)
+    return copies.some((copy) => copy.standing === "unknown")
+      ? "is on no node that answers"
+      : "is not stored";
+  if (!values || (!allow_mult && siblings[0].deleted)) return "is deleted";
+  return `has ${values === 1 ? "one value" : `${values} values`}${values < siblings.length ? " and a delete" : ""}`;
+}
+
+function remarks({ siblings, copies, context, allow_mult }) {
+  const nodes = (holds) => copies.filter(holds).map((copy) => copy.node);
+  const silent = nodes((copy) => copy.standing === "unknown");
+  const newest = nodes((copy) => copy.standing === "newest");
+  // A stand-in has only what was written while it stood in.
+  const behind = nodes(
+    (copy) =>
+      copy.standing === "behind" ||
+      (context && copy.standing === "missing" && copy.role === "primary"),
+  );
+  return [
+    !context && "These nodes would hold it. ",
+    siblings.length > 1 && [
+      "Clients wrote without having seen each other's writes; ",
+      allow_mult
+        ? "all are kept until somebody settles it. "
+        : "in this bucket a read returns only the newest. ",
+    ],
+    behind.length > 0 &&
+      `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair mends that. `,
+    !behind.length && newest.length > 1 && `The ${newest.length} copies found are equal. `,
+    silent.length > 0 && `What is on ${listed(silent)} is not known. `,
+  ];
+}
+
+function row(
+  { node, role, stands_in_for, standing, version, values, modified_at_ms: atMs },
+  nowMs,
+) {
+  const roles = {
+    "stand-in": `stand-in for ${stands_in_for}`,
+    newcomer: "new replica",
+    former: "former replica",
+  };
+  const absent = { unknown: sign("warn", "no answer"), missing: "nothing" };
+  return h(
+    "tr",
+    h("th", { scope: "row" }, node),
+    h("td.muted", roles[role] ?? role),
+    h("td", absent[standing] ?? (values ? many(values, "value") : "a tombstone")),
+    h(
+      "td",
+      version && [
+        h("code", version.slice(0, 8)),
+        " ",
+        standing === "behind" ? sign("warn", "behind") : h("span.muted", "newest"),
+      ],
+    ),
+    h("td.muted.whole", atMs != null && `${clock(atMs)} UTC, ${duration(nowMs - atMs)} ago`),
+  );
+}

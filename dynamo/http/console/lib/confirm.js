@@ -1,0 +1,89 @@
+// Every change goes through this dialog. It shows the very requests that it then sends.
+
+import { h, patch } from "./dom.js";
+import { size } from "./format.js";
+import { send } from "./http.js";
+import { sign } from "./widgets.js";
+
+const TOAST_MS = 8000;
+
+const dialog = document.querySelector("dialog");
+const toast = document.getElementById("toast");
+let toastTimer;
+
+/**
+ * Ask, and send `requests` one after the other if the user agrees.
+ * `word` must be typed first. `onDone` gets the last response and returns what to tell the user.
+ */
+export function confirmChange({ title, explanation, requests, action, isDangerous, word, onDone }) {
+  const state = { typed: "", isSending: false, failure: null };
+  let sent = 0;
+
+  async function onsubmit(event) {
+    event.preventDefault();
+    draw({ isSending: true, failure: null });
+    let response;
+    try {
+      for (; sent < requests.length; sent++) response = await send(requests[sent]);
+    } catch (failure) {
+      draw({ isSending: false, failure });
+      if (!dialog.open) dialog.showModal();
+      dialog.querySelector("button").focus();
+      return;
+    }
+    dialog.close();
+    tell(onDone(response));
+  }
+
+  function draw(changes) {
+    const { typed, isSending, failure } = Object.assign(state, changes);
+    // Sent again, a write that took effect would become a sibling of itself.
+    const disabled = isSending || (failure && !failure.definite) || (word && typed !== word);
+    const oninput = (event) => draw({ typed: event.target.value });
+    patch(dialog, [
+      h(
+        "form",
+        { onsubmit },
+        h("h2", { id: "question" }, title),
+        explanation,
+        requests.map((request) => h("pre", asText(request))),
+        word && h("label", `Type ${word} to go on`, h("input", { autocomplete: "off", oninput })),
+        failure &&
+          h("p", { role: "alert" }, sign("bad", outcome(failure, sent)), " ", failure.message),
+        h(
+          "div.actions",
+          h(
+            "button",
+            { type: "button", disabled: isSending, onclick: () => dialog.close() },
+            failure ? "Close" : "Cancel",
+          ),
+          h("button.primary", { class: isDangerous && "danger", disabled }, action),
+        ),
+      ),
+    ]);
+  }
+
+  dialog.oncancel = () => !state.isSending;
+  dialog.replaceChildren();
+  draw();
+  dialog.showModal();
+}
+
+function outcome(failure, sent) {
+  if (!failure.definite) return "It may or may not have taken effect. Look before you try again.";
+  return sent
+    ? `Request ${sent + 1} was refused; those before it are done.`
+    : "Nothing was changed.";
+}
+
+function asText({ method, path, headers = [], body }) {
+  const head = [`${method} ${path}`, ...headers.map((pair) => pair.join(": "))].join("\n");
+  if (body == null) return head;
+  return `${head}\n\n${typeof body === "string" && body.length <= 400 ? body : `(${size(new Blob([body]).size)})`}`;
+}
+
+function tell(text) {
+  toast.textContent = text;
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => (toast.textContent = ""), TOAST_MS);
+}

@@ -1,0 +1,69 @@
+// Requests to the node that served the page.
+
+const ROOT = new URL("../..", import.meta.url).href.slice(0, -1);
+const TIMEOUT_MS = 25_000;
+
+export const url = (path) => ROOT + path;
+
+/** `status` is 0 without an answer; `definite` says that the request surely had no effect. */
+class Failure extends Error {
+  constructor(message, status, definite) {
+    super(message);
+    Object.assign(this, { status, definite });
+  }
+}
+
+/** Send a request, and return its response if that is a success. */
+export async function send({ path, timeoutMs = TIMEOUT_MS, ...options }) {
+  // Browsers resolve these parts however they are encoded, and would ask for another resource.
+  if (/\/\.\.?(\/|\?|$)/.test(path)) {
+    throw new Failure('A browser cannot send "." or ".." as a name.', 400, true);
+  }
+  const signal = AbortSignal.timeout(timeoutMs);
+  const response = await fetch(url(path), { ...options, signal, cache: "no-store" }).catch(() => {
+    throw new Failure("The node did not answer.", 0, false);
+  });
+  if (response.ok) return response;
+  const { status, statusText, headers } = response;
+  const text = (await response.text()).trim().slice(0, 500);
+  const stated = headers.get("X-Dynamo-Definite");
+  const reason = !text || text.startsWith("<") ? statusText : text;
+  throw new Failure(`${status}: ${reason}`, status, stated ? stated === "true" : status < 500);
+}
+
+export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();
+
+/** The first names of a streamed list. To leave the stream ends the listing in the cluster. */
+export async function readNames(path, field, namesMax) {
+  const response = await send({ path: `${path}?${field}=stream` });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let names = [];
+  let text = "";
+  try {
+    while (names.length <= namesMax) {
+      const { done, value } = await reader.read();
+      if (done) break;
+      text += value;
+      for (let end; (end = objectEnd(text)); text = text.slice(end)) {
+        const page = JSON.parse(text.slice(0, end));
+        if (page.error)
+          throw new Failure(`The list failed: ${page.reason ?? page.error}`, 503, true);
+        names = names.concat(page[field]);
+      }
+    }
+  } finally {
+    await reader.cancel();
+  }
+  return { names: names.slice(0, namesMax), hasMore: names.length > namesMax };
+}
+
+/** Where the first object of a stream ends; 0 if it is incomplete. They are not nested. */
+function objectEnd(text) {
+  let isInString = false;
+  for (let at = 0; at < text.length; at++) {
+    if (text[at] === "\\") at++;
+    else if (text[at] === '"') isInString = !isInString;
+    else if (text[at] === "}" && !isInString) return at + 1;
+  }
+  return 0;
+}

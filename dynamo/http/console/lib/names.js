@@ -1,0 +1,63 @@
+// Names of keys in paths, links and fields. A name is `{ bucket_type, bucket, key }`.
+//
+// Names are bytes. In the node's JSON, a byte that is not UTF-8 is a surrogate from U+DC80 on.
+
+const STRAY = 0xdc00;
+const ENCODED_CHARACTER = /%[cd].%[89ab].|%e.(%[89ab].){2}|%f.(%[89ab].){3}|%[\da-f]{2}/gi;
+
+const byteOf = (hex) => parseInt(hex, 16);
+
+export function encode(text) {
+  const one = (character) =>
+    character.isWellFormed()
+      ? encodeURIComponent(character)
+      : `%${character.charCodeAt(0).toString(16).slice(2).toUpperCase()}`;
+  return [...text].map(one).join("");
+}
+
+export function decode(part) {
+  return part.replace(ENCODED_CHARACTER, (encoded) => {
+    try {
+      return decodeURIComponent(encoded);
+    } catch {
+      return encoded.replace(/%(..)/g, (_, hex) => String.fromCharCode(STRAY + byteOf(hex)));
+    }
+  });
+}
+
+/** A text as `fetch` wants a header: one character for each byte. */
+export const asHeader = (text) =>
+  encode(text).replace(/%(..)/g, (_, hex) => String.fromCharCode(byteOf(hex)));
+
+const isTyped = (name) => name.bucket_type !== "default";
+const parts = (name) => [name.bucket_type, name.bucket, name.key].slice(isTyped(name) ? 0 : 1);
+
+export const label = (name) => parts(name).join("/");
+export const shortPath = (name) => parts(name).map(encode).join("/");
+export const bucketsPath = (type) =>
+  (type === "default" ? "" : `/types/${encode(type)}`) + "/buckets";
+export const keysPath = (name) => `${bucketsPath(name.bucket_type)}/${encode(name.bucket)}/keys`;
+export const objectPath = (name) => `${keysPath(name)}/${encode(name.key)}`;
+
+/** The inverse of `shortPath`, from its parts; null if they name no key. */
+export function fromParts(encoded) {
+  if (![2, 3].includes(encoded.length) || encoded.includes("")) return null;
+  const [key, bucket, bucket_type = "default"] = encoded.map(decode).reverse();
+  return { bucket_type, bucket, key };
+}
+
+/** What a user typed: `bucket/key` as it is, or the encoded path of an object. */
+export function fromField(text) {
+  const path = /^(?:\/types\/([^/]+))?\/buckets\/([^/]+)\/keys\/([^/]+)$/.exec(
+    text.replaceAll("+", " "),
+  );
+  if (path) return fromParts(path.slice(1).filter(Boolean));
+  const [, bucket, key] = /^([^/]+)\/(.+)$/.exec(text) ?? [];
+  return key ? { bucket_type: "default", bucket, key } : null;
+}
+
+export function forField(name) {
+  const needsPath =
+    isTyped(name) || name.bucket.includes("/") || /[\p{Cc}\p{Cs}]/u.test(label(name));
+  return needsPath ? objectPath(name) : label(name);
+}

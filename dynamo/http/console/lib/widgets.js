@@ -1,0 +1,103 @@
+// Small pieces that several views have.
+
+import { h } from "./dom.js";
+import { listed, percent } from "./format.js";
+import { forField, fromField, label, shortPath } from "./names.js";
+
+/** Each tone has a shape as well as a colour. */
+const SHAPES = { ok: "●", warn: "▲", bad: "■" };
+
+export const sign = (tone, ...text) =>
+  h(`span.sign.${tone}`, h("span", { "aria-hidden": "true" }, `${SHAPES[tone]} `), text);
+
+export const heading = (title, note) => h("div.heading", h("h2", title), note && h("p", note));
+
+export const meter = (share) => h("span.meter", h("i", { style: `width: ${percent(share)}` }));
+
+export const facts = (pairs) =>
+  h(
+    "dl.facts",
+    pairs.map(([name, value]) => [h("dt", name), h("dd", value)]),
+  );
+
+export const keyLink = (name, text = label(name)) =>
+  h("a", { href: `#keys/${shortPath(name)}` }, h("bdi", text));
+
+/** A sentence of the node, in which commands stand between backticks. */
+export const prose = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+
+export const without = (silent) =>
+  silent.length > 0 && h("p.note", `Without ${listed(silent)}, which did not answer.`);
+
+export function columns(texts, numbers = []) {
+  const cells = (selector, names) => names.map((name) => h(selector, { scope: "col" }, name));
+  return h("thead", h("tr", cells("th", texts), cells("th.num", numbers)));
+}
+
+/** Why an answer is missing or old; nothing if it is neither. */
+export function caveat({ data, error }) {
+  if (error)
+    return h("p.note", sign("warn", data ? "Not up to date." : "Not known."), " ", error.message);
+  return !data && h("p.note", "Asking …");
+}
+
+/** A section that shows an answer, or under `title` why there is none. */
+export const card = (title, entry, show) =>
+  h("section", entry.data ? show(entry.data) : h("h2", title), caveat(entry));
+
+/** The field for a key; `onSame` is called if it names the key that is shown already. */
+export function keyField(view, name, action, onSame) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const { find } = event.target.elements;
+    const found = fromField(find.value);
+    find.setCustomValidity(found ? "" : "Write bucket/key, or /types/T/buckets/B/keys/K");
+    if (!find.reportValidity()) return;
+    if (name && shortPath(name) === shortPath(found)) onSame();
+    else location.hash = `${view}/${shortPath(found)}`;
+  };
+  const input = h("input", {
+    id: "find",
+    value: name ? forField(name) : "",
+    placeholder: "carts/alice",
+    autocomplete: "off",
+    autocapitalize: "off",
+    spellcheck: "false",
+    "aria-keyshortcuts": "/",
+    oninput: (event) => event.target.setCustomValidity(""),
+  });
+  return h(
+    "form.fields",
+    { onsubmit },
+    h("label", "Bucket/key", input),
+    h("button.primary", action),
+  );
+}
+
+/** The properties of an element in which keys choose one of `count` things. */
+export function slider(name, { at, count, text, choose, wraps = false }) {
+  const onkeydown = (event) => {
+    const steps = {
+      ArrowLeft: -1,
+      ArrowDown: -1,
+      ArrowRight: 1,
+      ArrowUp: 1,
+      PageDown: -10,
+      PageUp: 10,
+    };
+    const to = { Home: 0, End: count - 1 }[event.key] ?? at + steps[event.key];
+    if (Number.isNaN(to) || event.altKey || event.metaKey) return;
+    event.preventDefault();
+    choose(wraps ? ((to % count) + count) % count : Math.max(0, Math.min(to, count - 1)));
+  };
+  return {
+    role: "slider",
+    tabindex: 0,
+    "aria-label": name,
+    "aria-valuemin": 0,
+    "aria-valuemax": count - 1,
+    "aria-valuenow": at,
+    "aria-valuetext": text,
+    onkeydown,
+  };
+}

@@ -1,0 +1,114 @@
+// Work that is left: hints to deliver, replicas to repair, deleted keys to forget.
+
+import { answer, topology } from "../lib/answers.js";
+import { h } from "../lib/dom.js";
+import { clock, duration, listed, many, number, size, sum } from "../lib/format.js";
+import { card, facts, meter, without } from "../lib/widgets.js";
+
+const ROWS_MAX = 6;
+
+export function backlog(health) {
+  const heard = health.nodes.filter((one) => one.vitals);
+  const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
+  // A move has many epochs, and to compare all replicas in each would slow it down.
+  const stamp = health.moving.partitions ? "moving" : topology(health);
+  return h(
+    "div.thirds",
+    h("section", hints(heard), without(silent)),
+    card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
+      repair(data, heard),
+    ),
+    card("Deleted keys", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>
+      tombstones(data, health.at_ms),
+    ),
+  );
+}
+
+function hints(nodes) {
+  const count = (some) => sum(some, (kept) => kept.hints);
+  const all = nodes.flatMap((one) => one.vitals.hints).filter((kept) => kept.hints);
+  if (!all.length) {
+    return [
+      h("h2", "No write waits for a node"),
+      h(
+        "p.note",
+        "While a node is away, others keep its writes and hand them over when it is back.",
+      ),
+    ];
+  }
+  const keepers = nodes
+    .map((one) => [one.node, count(one.vitals.hints)])
+    .filter(([, kept]) => kept)
+    .sort((a, b) => b[1] - a[1]);
+  const oldest = duration(1000 * Math.max(...all.map((kept) => kept.oldest_age_s)));
+  return [
+    h(
+      "h2",
+      `${many(count(all), "write waits", "writes wait")} for ${listed(all.map((kept) => kept.for))}`,
+    ),
+    h(
+      "div.keepers",
+      keepers
+        .slice(0, ROWS_MAX)
+        .map(([node, kept]) => [
+          h("span", node),
+          meter(kept / keepers[0][1]),
+          h("span.num", many(kept, "write")),
+        ]),
+    ),
+    h(
+      "p.note",
+      `Kept by ${many(keepers.length, "node")}: ${size(sum(all, (kept) => kept.bytes))}, `,
+      `the oldest for ${oldest}. Writes of one key count once.`,
+    ),
+  ];
+}
+
+function repair({ equal, incomplete, different, at_ms }, nodes) {
+  const agreed = incomplete ? "No difference was found" : "All replicas are equal";
+  return [
+    h("h2", different ? `Replicas differ in ${many(different, "partition")}` : agreed),
+    facts([
+      ["Partitions equal on all replicas", number(equal)],
+      ["Not compared with all replicas", number(incomplete)],
+      ["Different", number(different)],
+      ["Keys repaired or copied so far", number(sum(nodes, (one) => one.vitals.keys_repaired))],
+      [
+        "Slowest pace allowed for repair",
+        `${number(Math.min(...nodes.map((one) => one.vitals.pacing_rate)))}/s`,
+      ],
+    ]),
+    h("p.note", `Compared at ${clock(at_ms)} UTC.`),
+  ];
+}
+
+function tombstones(each, nowMs) {
+  const reports = Object.values(each).filter(Boolean);
+  const owned = sum(reports, (report) => report.owned);
+  const held = sum(reports, (report) => report.held);
+  const reasons = new Map();
+  for (const { reason, count } of reports.flatMap((report) => report.waits)) {
+    reasons.set(reason, (reasons.get(reason) ?? 0) + count);
+  }
+  const rows = [...reasons]
+    .sort((a, b) => b[1] - a[1])
+    .slice(0, ROWS_MAX)
+    .map(([reason, count]) => [reason, number(count)]);
+  const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
+  if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
+  const uncounted = held ? "Some deleted keys wait" : "No deleted key waits";
+  return [
+    h(
+      "h2",
+      owned ? many(owned, "deleted key waits", "deleted keys wait") : uncounted,
+      " to be forgotten",
+    ),
+    owned > 0 && facts(rows),
+    h(
+      "p.note",
+      "A deleted key is forgotten once every node has said that it holds nothing else of it. ",
+      "So it cannot come back.",
+    ),
+    without(Object.keys(each).filter((node) => !each[node])),
+  ];
+}

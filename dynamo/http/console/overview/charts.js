@@ -1,0 +1,147 @@
+// The curves of the last half hour. Lines are SVG that stretches; words are HTML that does not.
+
+import { answer, topology } from "../lib/answers.js";
+import { h, redraw } from "../lib/dom.js";
+import { clock, latency, number, percent, rate } from "../lib/format.js";
+import { card, heading, slider, without } from "../lib/widgets.js";
+
+const SPAN_MS_MIN = 4 * 60_000;
+
+/** The share of the width that the label of an event needs. */
+const LABEL_SHARE = 0.3;
+
+const latencies = (title, kind) => ({
+  title,
+  unit: " ms",
+  note: "slowest node",
+  format: (ms) => (ms ? latency(ms) : "–"),
+  lines: [
+    ["p99", `${kind}_p99_ms`],
+    ["p50", `${kind}_p50_ms`],
+  ],
+});
+
+const CHARTS = [
+  {
+    title: "Requests",
+    unit: "",
+    format: rate,
+    lines: [
+      ["reads", "gets_s"],
+      ["writes", "puts_s"],
+    ],
+  },
+  latencies("How long reads take", "get"),
+  latencies("How long writes take", "put"),
+];
+
+/** The step that all charts show; null for the newest. */
+let chosenMs = null;
+
+function choose(step) {
+  chosenMs = step?.at_ms;
+  redraw();
+}
+
+export function charts(health) {
+  const entry = answer("/admin/history", { everyS: 15, stamp: topology(health) });
+  return h(
+    "div.thirds",
+    CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history))),
+  );
+}
+
+function chart({ title, unit, note, format, lines }, history) {
+  const { steps, until_ms: untilMs, step_ms: stepMs } = history;
+  if (!steps.length) return [heading(title), h("p.note", "Nothing is recorded yet.")];
+  const spanMs = Math.max(untilMs - steps[0].at_ms, SPAN_MS_MIN);
+  const x = (atMs) => 1 - (untilMs - atMs) / spanMs;
+  const middle = (step) => x((step.at_ms + Math.min(step.at_ms + stepMs, untilMs)) / 2);
+  const top = roundedUp(
+    Math.max(...steps.flatMap((step) => lines.map(([, field]) => step[field]))),
+  );
+  const chosen = steps.find((step) => step.at_ms === chosenMs);
+  const shown = chosen ?? steps.at(-1);
+  const when = chosen ? `${clock(chosen.at_ms)} UTC` : "now";
+
+  // A step without requests has no latency, and one that nobody recorded has nothing: both are gaps.
+  const curve = (field) =>
+    steps
+      .filter((step) => step[field] || !unit)
+      .map((step, at, known) => {
+        const pen = step.at_ms - known[at - 1]?.at_ms === stepMs ? "L" : "M";
+        return `${pen}${(100 * middle(step)).toFixed(2)} ${(100 - (100 * step[field]) / top).toFixed(2)}h0`;
+      })
+      .join("");
+
+  const controls = {
+    ...slider(title, {
+      at: steps.indexOf(shown),
+      count: steps.length,
+      choose: (at) => choose(steps[at]),
+      text: `${when}: ${lines.map(([name, field]) => `${name} ${format(shown[field])}`).join(", ")}`,
+    }),
+    onpointermove(event) {
+      const box = event.currentTarget.getBoundingClientRect();
+      choose(steps.findLast((step) => x(step.at_ms) <= (event.clientX - box.left) / box.width));
+    },
+    onpointerleave: () => choose(null),
+    onblur: () => choose(null),
+  };
+  return [
+    heading(title, when),
+    h(
+      "p.readings",
+      lines.map(([name, field], at) =>
+        h("span", h(`i.line-${at}`), `${name} `, h("b", format(shown[field]))),
+      ),
+      h("span", note ?? ["failed ", h("b", number(shown.failed))]),
+    ),
+    h(
+      "div.plot",
+      controls,
+      [1, 0.5, 0].map((share) =>
+        h(
+          "div.level",
+          { style: `bottom: ${percent(share)}` },
+          h("span", number(top * share, 2), share === 1 && unit),
+        ),
+      ),
+      eventMarks(history.events, x),
+      h(
+        "svg",
+        { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+        lines.map(([, field], at) => h(`path.line-${at}`, { d: curve(field) })),
+      ),
+      chosen && h("div.cursor", { style: `left: ${percent(middle(chosen))}` }),
+    ),
+    h(
+      "p.times",
+      [1, 0.5, 0].map((share) => h("span", clock(untilMs - share * spanMs).slice(0, 5))),
+    ),
+    without(history.silent),
+  ];
+}
+
+function roundedUp(value) {
+  const power = 10 ** Math.floor(Math.log10(value || 1));
+  return power * ([1, 2, 4, 6, 8].find((factor) => factor * power >= value) ?? 10);
+}
+
+/** A line for each event; of those close together only the newest has a label. */
+function eventMarks(events, x) {
+  let free = 1;
+  return events.toReversed().map(({ at_ms, text }) => {
+    const left = x(at_ms);
+    const hasRoom = left <= free;
+    if (hasRoom) free = left - LABEL_SHARE;
+    return (
+      left >= 0 &&
+      h(
+        "div.event",
+        { style: `left: ${percent(left)}`, title: `${clock(at_ms)} ${text}` },
+        hasRoom && h("span", text),
+      )
+    );
+  });
+}

@@ -1,0 +1,97 @@
+// Overview: the node's verdict first, then what it follows from.
+
+import { askAgain } from "../lib/answers.js";
+import { confirmChange } from "../lib/confirm.js";
+import { h } from "../lib/dom.js";
+import { clock, many } from "../lib/format.js";
+import { encode } from "../lib/names.js";
+import { prose, sign } from "../lib/widgets.js";
+import { backlog } from "./backlog.js";
+import { charts } from "./charts.js";
+import { nodeTable } from "./nodes.js";
+
+export function overviewView(page) {
+  return [verdictCard(page), nodeTable(page.health), charts(page.health), backlog(page.health)];
+}
+
+function verdictCard({ health, isOld, mayWrite }) {
+  const { verdict } = health;
+  const question = (text, ...reply) => h("div", h("dt", text), h("dd", reply));
+  const gone = mayWrite && !isOld && health.nodes.find((one) => one.node === verdict.removable);
+  return h(
+    `section.state.${verdict.tone}`,
+    h(
+      "p.meaning",
+      { "aria-live": "polite" },
+      sign(verdict.tone, isOld && `At ${clock(health.at_ms)} UTC: `, verdict.meaning),
+    ),
+    h("h1", verdict.sentence),
+    replicaBar(verdict.live),
+    h(
+      "dl.questions",
+      question("Can it wait?", verdict.can_wait),
+      question("Do clients notice?", verdict.clients, " ", h("span.muted", verdict.unknown)),
+      question(
+        "What to do",
+        prose(verdict.to_do),
+        gone && [
+          ` If the machine of ${gone.node} is gone for good, `,
+          h("button.link", { onclick: () => remove(gone) }, `remove ${gone.node}`),
+          ".",
+        ],
+      ),
+    ),
+    verdict.also.length > 0 && h("ul.also", verdict.also.map(finding)),
+  );
+}
+
+const finding = ({ tone, sentence, to_do }) =>
+  h("li", sign(tone, sentence), tone !== "ok" && [" ", prose(to_do)]);
+
+function replicaBar(live) {
+  const n = live.length - 1;
+  const groups = live
+    .map((count, replicas) => ({
+      count,
+      replicas,
+      look: `i.live-${replicas === n ? "all" : Math.min(replicas, 2)}`,
+    }))
+    .filter((group) => group.count)
+    .reverse();
+  return [
+    h(
+      "div.replica-bar",
+      groups.map(({ look, count }) => h(look, { style: `flex: ${count}` })),
+    ),
+    h(
+      "ul.legend",
+      groups.map(({ look, count, replicas }) =>
+        h(
+          "li",
+          h(look),
+          `${many(count, "partition")} with ${replicas} of ${many(n, "replica")} live`,
+        ),
+      ),
+    ),
+  ];
+}
+
+function remove({ node, partitions }) {
+  confirmChange({
+    title: `Remove ${node} for good?`,
+    explanation: h(
+      "p",
+      `Others take over its ${many(partitions, "partition")} and copy them from the replicas left. `,
+      `Writes that only ${node} has are lost, and its name can never be used again. `,
+      "If the node may come back, cancel and start it.",
+    ),
+    requests: [{ method: "DELETE", path: `/admin/members/${encode(node)}` }],
+    action: `Remove ${node}`,
+    isDangerous: true,
+    word: node,
+    onDone() {
+      askAgain("/admin/health");
+      return `${node} is removed.`;
+    },
+  });
+}

@@ -1,0 +1,54 @@
+// The receipt of one request: when each replica was asked, and when it answered.
+
+import { h } from "../lib/dom.js";
+import { latency, percent } from "../lib/format.js";
+import { keyLink } from "../lib/widgets.js";
+
+const COUNTING = ["found", "missing", "stored"];
+
+export function receipt(request) {
+  const account = request.receipt.write ?? request.receipt.read ?? { replicas: [] };
+  const { replicas, forwarded_by, coordinator } = account;
+  const isMet = request.error == null;
+  const endMs = Math.max(request.took_ms, ...replicas.map((one) => one.ms ?? 0), 0.001);
+  const last = replicas
+    .filter((one) => COUNTING.includes(one.answer))
+    .sort((a, b) => a.ms - b.ms)
+    .at(-1);
+  const lane = (one) => {
+    const fromMs = Math.min(one.asked_ms ?? 0, endMs);
+    const look =
+      one.ms == null
+        ? "silent"
+        : !COUNTING.includes(one.answer)
+          ? "failed"
+          : isMet && one === last && "last";
+    const style = `left: ${percent(fromMs / endMs)}; width: ${percent(((one.ms ?? endMs) - fromMs) / endMs)}`;
+    return [
+      h("span", one.node, one.stands_in_for && ` for ${one.stands_in_for}`),
+      h("span.lane", h("i", { class: look, style })),
+      h("span.num", one.answer, one.ms != null && `, ${latency(one.ms)}`),
+    ];
+  };
+  return h(
+    "div.receipt",
+    h("p", isMet ? cause(last, request.took_ms) : `It failed: ${request.error}`),
+    forwarded_by && h("p", `${forwarded_by} passed it on to ${coordinator}.`),
+    replicas.length > 0 && h("div.lanes", replicas.map(lane)),
+    replicas.map((one) => one.reason && h("p.note", `${one.node}: ${one.reason}`)),
+    h(
+      "p.note",
+      `${request.node} ${isMet ? "answered" : "gave up"} after ${latency(request.took_ms)}. `,
+      keyLink(request, "Look at the key"),
+    ),
+  );
+}
+
+function cause(last, tookMs) {
+  if (!last) return "Which replica it waited for is not known to this node.";
+  if (last.ms < tookMs / 2)
+    return "Most of the time passed after these answers, or before the replicas were asked.";
+  if (last.stands_in_for)
+    return `It waited for ${last.node}, which stood in for ${last.stands_in_for}.`;
+  return `It waited for ${last.node}, whose answer completed the quorum.`;
+}

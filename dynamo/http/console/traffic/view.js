@@ -1,0 +1,82 @@
+// Traffic: the hot keys, and the slow and failed requests.
+
+import { answer, topology } from "../lib/answers.js";
+import { h, redraw } from "../lib/dom.js";
+import { clock, latency, number, rate } from "../lib/format.js";
+import { label, shortPath } from "../lib/names.js";
+import { card, columns, heading, keyLink, meter, sign, without } from "../lib/widgets.js";
+import { receipt } from "./receipt.js";
+
+/** The list as it was when a receipt was opened, so that it stands still while it is read. */
+let held = null;
+
+addEventListener("hashchange", () => (held = null));
+
+export function trafficView({ health }) {
+  const entry = answer("/admin/traffic", { everyS: 5, stamp: topology(health) });
+  return h(
+    "div.halves",
+    h("h1.unseen", "Traffic"),
+    card("Hot keys", entry, hotKeys),
+    card("Slow and failed requests", entry, requests),
+  );
+}
+
+function hotKeys({ hot, requests_s, silent }) {
+  const total = (key) => key.gets_s + key.puts_s;
+  const row = (key) =>
+    h(
+      "tr",
+      { key: shortPath(key) },
+      h("th", { scope: "row" }, keyLink(key), meter(total(key) / total(hot[0]))),
+      h("td.num", rate(key.gets_s)),
+      h("td.num", rate(key.puts_s)),
+    );
+  const share = (key) => number(Math.min((100 * total(key)) / requests_s, 100));
+  return [
+    heading(
+      hot.length
+        ? [h("bdi", label(hot[0])), ` takes about ${share(hot[0])} % of all requests`]
+        : "No key stands out",
+    ),
+    hot.length > 0 &&
+      h("table.hot", columns(["Key"], ["Reads", "Writes"]), h("tbody", hot.map(row))),
+    h("p.note", "Hot keys of the last minute, estimated from a sample of the requests."),
+    without(silent),
+  ];
+}
+
+function requests({ notable, silent }) {
+  const shown = held ?? notable;
+  const ontoggle = () => {
+    held = document.querySelector(".request[open]") ? shown : null;
+    redraw();
+  };
+  const item = (request) =>
+    h(
+      "details.request",
+      { key: [request.node, request.took_ms, shortPath(request)].join(), ontoggle },
+      h(
+        "summary",
+        h("time.muted", clock(request.at_ms)),
+        h("span", request.kind.toUpperCase()),
+        h("bdi", label(request)),
+        h("span.num", request.error == null ? latency(request.took_ms) : sign("bad", "failed")),
+      ),
+      receipt(request),
+    );
+  return [
+    shown.length
+      ? heading(
+          "Slow and failed requests",
+          held ? "Paused while one is open" : "Open one for its receipt",
+        )
+      : heading("No slow or failed request"),
+    shown.map(item),
+    h(
+      "p.note",
+      "The last requests that took 50 ms or more, and the last that failed, stay for an hour.",
+    ),
+    without(silent),
+  ];
+}

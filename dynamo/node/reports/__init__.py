@@ -1,0 +1,1 @@
+"""Reports about the whole cluster, for which the asked node asks all others."""

@@ -1,0 +1,109 @@
+"""Asks all members for a report by its name, and answers such questions.
+
+Reports travel as JSON, so a newer node can add a field or a report without a new protocol. The
+standard library encodes them, because names that are not UTF-8 hold surrogates.
+"""
+
+import json
+from collections import deque
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import BadRequest, DynamoError, Overloaded
+from dynamo.node.calls import OnReply, Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.rpc.messages import AskReport, Reply, ReportMade, Request
+
+_T = TypeVar("_T")
+
+ANSWER_S_MAX: Final = 1.0
+"""A node that takes longer is reported as silent; it must not delay the news about itself."""
+
+REPORT_BYTES_MAX: Final = 4 * 2**20
+INQUIRIES_MAX: Final = 32
+
+_TIMES_KEPT: Final = 3
+_TIMES_S: Final = 10.0
+
+
+class Inquiry(Part):
+    """Asks for reports and gives them.
+
+    Attributes:
+        offers: by name, the functions that make this node's reports. They get the encoded key that
+            is asked about, if any.
+    """
+
+    def __init__(self, view: ClusterView, send: Send, clock_s: Callable[[], float]) -> None:
+        self.offers: dict[str, Callable[[bytes], object]] = {}
+        self._view = view
+        self._send = send
+        self._clock_s = clock_s
+        self._under_way = 0
+        self._times_s: dict[NodeId, deque[tuple[float, float]]] = {}
+
+    def handlers(self) -> Handlers:
+        return {AskReport: answered_by(self._answer)}
+
+    def _answer(self, request: AskReport) -> ReportMade:
+        make = self.offers.get(request.name)
+        if make is None:
+            raise BadRequest(f"there is no report {request.name!r:.40}")
+        body = encode_report(make(request.key))
+        if len(body) > REPORT_BYTES_MAX:
+            raise Overloaded(f"a report has at most {REPORT_BYTES_MAX} bytes, got {len(body)}")
+        return ReportMade(body)
+
+    async def ask(self, name: str, shape: type[_T], key: bytes = b"") -> dict[NodeId, _T | None]:
+        """The report of each member; None if it gave none in time, or one of another shape.
+
+        Raises:
+            Overloaded: too many inquiries are under way.
+        """
+        if self._under_way >= INQUIRIES_MAX:
+            raise Overloaded(f"{INQUIRIES_MAX} reports are being collected, which is the limit")
+        view = self._view
+        members = sorted({view.me, *view.peers()})
+        requests = {node: AskReport(name, key) for node in members if node in view.reachable}
+        self._under_way += 1
+        try:
+            replies = await call_all(self._send_timed, requests, ANSWER_S_MAX)
+        finally:
+            self._under_way -= 1
+        return {node: _decoded(replies.get(node), shape) for node in members}
+
+    def _send_timed(
+        self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply
+    ) -> None:
+        sent_s = self._clock_s()
+
+        def answered(node: NodeId, reply: Reply | DynamoError) -> None:
+            times_s = self._times_s.setdefault(node, deque(maxlen=_TIMES_KEPT))
+            times_s.append((sent_s, self._clock_s()))
+            on_reply(node, reply)
+
+        self._send(node, request, timeout_s, answered)
+
+    def answer_ms(self, node: NodeId) -> float | None:
+        """The shortest of a node's last times to answer, so that one pause does not count."""
+        since_s = self._clock_s() - _TIMES_S
+        took_s = [end_s - at_s for at_s, end_s in self._times_s.get(node, ()) if end_s > since_s]
+        return round(1000 * min(took_s), 1) if took_s else None
+
+
+def encode_report(report: object) -> bytes:
+    """A report as JSON in ASCII; bytes become base64."""
+    return json.dumps(msgspec.to_builtins(report), separators=(",", ":")).encode()
+
+
+def _decoded(reply: Reply | DynamoError | None, shape: type[_T]) -> _T | None:
+    if not isinstance(reply, ReportMade) or len(reply.body) > REPORT_BYTES_MAX:
+        return None
+    try:
+        return msgspec.convert(json.loads(reply.body, parse_constant=lambda _: None), shape)
+    except (ValueError, RecursionError, msgspec.ValidationError):
+        return None

@@ -1,0 +1,54 @@
+"""Notes when nodes go away and return, and when moves begin and end."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.cluster.detector import Opinion
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.history import Event
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.heartbeats import Heartbeats
+
+EVENTS_MAX: Final = 100
+
+
+class Journal:
+    """What this node has noticed since its start.
+
+    Attributes:
+        events: the last ones, the oldest first.
+        away_since_ms: since when each node that is away has not been reached.
+    """
+
+    def __init__(
+        self, view: ClusterView, heartbeats: Heartbeats, wall_ms: Callable[[], int]
+    ) -> None:
+        self.events = deque[Event](maxlen=EVENTS_MAX)
+        self.away_since_ms: dict[NodeId, int] = {}
+        self._view = view
+        self._wall_ms = wall_ms
+        self._met: set[NodeId] = set()
+        self._moves = False
+        heartbeats.on_opinion.append(self._on_opinion)
+        view.on_placement.append(self._on_placement)
+
+    def _on_opinion(self, node: NodeId, opinion: Opinion) -> None:
+        if opinion is Opinion.UP:
+            if self.away_since_ms.pop(node, None) is not None and node in self._met:
+                self._note(f"{node} back")
+            self._met.add(node)
+        elif node not in self.away_since_ms:
+            self.away_since_ms[node] = self._wall_ms()
+            if node in self._met:  # every node is suspected until its first answer
+                self._note(f"{node} away")
+
+    def _on_placement(self) -> None:
+        placement = self._view.ring.placement
+        moves = placement is not None and bool(placement.targets)
+        if moves != self._moves:
+            self._moves = moves
+            self._note("move began" if moves else "move ended")
+
+    def _note(self, text: str) -> None:
+        self.events.append(Event(self._wall_ms(), text))

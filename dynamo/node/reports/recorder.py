@@ -1,0 +1,113 @@
+"""Samples a node's figures twice a minute and keeps half an hour of them. Requests pay nothing."""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from dynamo.core.figures import Figure, Histogram
+from dynamo.core.reports.history import STEP_MS, STEPS, NodeStep
+from dynamo.core.reports.vitals import Counts, Latencies
+from dynamo.node.part import Job, Part
+from dynamo.node.stats import Stats
+
+_STEP_S_MIN: Final = 1.0
+"""A shorter time gives no meaningful rate."""
+
+_LATENCIES_FRESH_S: Final = 5.0
+"""Percentiles take a millisecond to compute on a busy node, and every peer may ask for them."""
+
+
+class _Sample(NamedTuple):
+    at_s: float
+    totals: Mapping[str, int]
+    latencies: Latencies
+
+    def since(self, before: "_Sample") -> Counts:
+        return Counts(**{name: n - before.totals.get(name, 0) for name, n in self.totals.items()})
+
+
+class Recorder(Part):
+    """The recent past of one node's figures."""
+
+    def __init__(
+        self, stats: Stats, clock_s: Callable[[], float], wall_ms: Callable[[], int]
+    ) -> None:
+        self._stats = stats
+        self._clock_s = clock_s
+        self._wall_ms = wall_ms
+        self._readers: dict[str, Callable[[], float]] = {}
+        self._samples = deque([_Sample(clock_s(), {}, Latencies())], maxlen=STEPS + 1)
+        self._latencies = -math.inf, Latencies()
+        self._waiting_since: tuple[float, float] | None = None
+
+    def watch(self, figures: Iterable[Figure]) -> None:
+        """Make figures known by their names."""
+        self._readers |= {one.name: one.read for one in figures if not isinstance(one, Histogram)}
+
+    def read(self, name: str) -> float:
+        """A figure now; 0 for those of the HTTP interface while there is none."""
+        return self._readers.get(name, int)()
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"history": self._record}
+
+    async def _record(self) -> None:
+        """Take a sample at the next half minute of the wall clock, as the other nodes do."""
+        left_s = (-self._wall_ms() % STEP_MS) / 1000
+        await asyncio.sleep(left_s if left_s >= _STEP_S_MIN else left_s + STEP_MS / 1000)
+        self._samples.append(self._sample())
+        self.stalled_s()
+
+    def _sample(self) -> _Sample:
+        totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
+        return _Sample(self._clock_s(), totals, self.latencies())
+
+    def latencies(self) -> Latencies:
+        """The latencies of the last minute."""
+        if self._clock_s() >= self._latencies[0]:
+            gets_us, puts_us = self._stats.get_latency.recent(), self._stats.put_latency.recent()
+            now = Latencies(
+                get_p50_ms=gets_us["median"] / 1000,
+                get_p99_ms=gets_us["99"] / 1000,
+                put_p50_ms=puts_us["median"] / 1000,
+                put_p99_ms=puts_us["99"] / 1000,
+            )
+            self._latencies = self._clock_s() + _LATENCIES_FRESH_S, now
+        return self._latencies[1]
+
+    def counted(self, period_s: float) -> tuple[Counts, float]:
+        """The counts since the first sample within a period, and the seconds since then."""
+        now = self._sample()
+        within = (sample for sample in self._samples if now.at_s - sample.at_s <= period_s)
+        first = next(within, self._samples[-1])
+        return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
+
+    def stalled_s(self) -> float:
+        """For how long every call has found writes queued, and no new commit."""
+        commits = self.read("commits")
+        if not self.read("commit_queued_bytes"):
+            self._waiting_since = None
+            return 0
+        if self._waiting_since is None or self._waiting_since[1] != commits:
+            self._waiting_since = self._clock_s(), commits
+        return round(self._clock_s() - self._waiting_since[0], 1)
+
+    def steps(self) -> list[NodeStep]:
+        """All steps, with the one under way."""
+        now = self._sample()
+        steps = []
+        for before, after in pairwise([*self._samples, now]):
+            if (took_s := after.at_s - before.at_s) >= _STEP_S_MIN:
+                counts = after.since(before)
+                step = NodeStep(
+                    age_ms=round(1000 * (now.at_s - after.at_s + took_s / 2)),
+                    gets_s=round(counts.node_gets / took_s, 2),
+                    puts_s=round(counts.node_puts / took_s, 2),
+                    failed=counts.failed,
+                    latencies=after.latencies,
+                )
+                steps.append(step)
+        return steps

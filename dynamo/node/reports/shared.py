@@ -1,0 +1,55 @@
+"""Shares one answer between all who ask for it at about the same time."""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from typing import Generic, TypeVar
+
+from dynamo.errors import DynamoError
+
+_T = TypeVar("_T")
+
+_FAILURE_S = 1.0
+"""A failure is shared, too. Otherwise each caller in the queue would wait for its own."""
+
+
+class Shared(Generic[_T]):
+    """An answer that one caller makes while the others wait. If it is cancelled, the next does."""
+
+    def __init__(
+        self, make: Callable[[], Awaitable[_T]], fresh_s: float, stamp: Callable[[], object]
+    ) -> None:
+        """Start without an answer.
+
+        Args:
+            make: makes the answer; it must have a deadline.
+            fresh_s: how long an answer is used.
+            stamp: an answer is also outdated once this returns something else.
+        """
+        self._make = make
+        self._fresh_s = fresh_s
+        self._stamp = stamp
+        self._lock = asyncio.Lock()
+        self._made: tuple[object, _T | DynamoError] | None = None
+        self._until_s = -math.inf
+
+    async def get(self) -> _T:
+        """The answer.
+
+        Raises:
+            DynamoError: it could not be made.
+        """
+        clock_s = asyncio.get_running_loop().time
+        async with self._lock:
+            stamp = self._stamp()
+            if self._made is None or self._made[0] != stamp or clock_s() >= self._until_s:
+                try:
+                    self._made = stamp, await self._make()
+                    self._until_s = clock_s() + self._fresh_s
+                except DynamoError as error:
+                    self._made = stamp, error
+                    self._until_s = clock_s() + _FAILURE_S
+            answer = self._made[1]
+        if isinstance(answer, DynamoError):
+            raise answer.with_traceback(None)
+        return answer

@@ -1,0 +1,106 @@
+"""Remembers the hot keys of this node's clients, and their last slow and failed requests."""
+
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import Key
+from dynamo.core.receipts import Receipt, encode_receipt
+from dynamo.core.reports.traffic import (
+    HOT_KEYS_MAX,
+    REQUESTS_MAX,
+    FrequentKeys,
+    Name,
+    NodeRequest,
+    NodeTraffic,
+)
+from dynamo.node.requests.notable import SAMPLE_EVERY, Kind, Notable
+
+KEPT_S: Final = 3600
+_WINDOW_S: Final = 30
+_ERROR_CHARS_MAX: Final = 300
+
+_SAMPLES_MIN: Final = 2
+"""One sample says nothing about a rate."""
+
+
+class _Window:
+    def __init__(self, began_s: float) -> None:
+        self.began_s = began_s
+        self.samples = 0
+        self.gets, self.puts = FrequentKeys(), FrequentKeys()
+
+
+class _Kept(NamedTuple):
+    """Has the text of an error only, because its traceback would keep the request's value alive."""
+
+    at_s: float
+    key: Key
+    kind: Kind
+    took_ms: float
+    error: str | None
+    receipt: Receipt
+
+
+class TrafficLog:
+    """Observes a coordinator. It has no job: what is too old goes at the next call."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self._clock_s = clock_s
+        self._previous, self._current = _Window(clock_s()), _Window(clock_s())
+        self._slow = deque[_Kept](maxlen=REQUESTS_MAX)
+        self._failed = deque[_Kept](maxlen=REQUESTS_MAX)
+
+    def on_sample(self, key: Key, kind: Kind) -> None:
+        """Count a sampled request."""
+        self._advance()
+        window = self._current
+        window.samples += 1
+        (window.gets if kind == "get" else window.puts).add(key)
+
+    def on_notable(self, request: Notable) -> None:
+        """Keep a slow or failed request."""
+        error = None if request.error is None else str(request.error)[:_ERROR_CHARS_MAX]
+        took_ms = round(1000 * request.duration_s, 3)
+        kept = _Kept(self._clock_s(), request.key, request.kind, took_ms, error, request.receipt)
+        (self._slow if error is None else self._failed).append(kept)
+
+    def _advance(self) -> None:
+        if passed := (self._clock_s() - self._current.began_s) // _WINDOW_S:
+            began_s = self._current.began_s + passed * _WINDOW_S
+            self._previous = self._current if passed == 1 else _Window(began_s - _WINDOW_S)
+            self._current = _Window(began_s)
+
+    def report(self) -> NodeTraffic:
+        """This node's part of the traffic."""
+        self._advance()
+        now_s, old, new = self._clock_s(), self._previous, self._current
+        per_s = SAMPLE_EVERY / max(now_s - old.began_s, 1)
+        gets = Counter(old.gets.counts) + Counter(new.gets.counts)
+        puts = Counter(old.puts.counts) + Counter(new.puts.counts)
+        return NodeTraffic(
+            requests_s=per_s * (old.samples + new.samples),
+            hot=[
+                (_name(key), per_s * gets[key], per_s * puts[key])
+                # More than are shown: a key may be among the hottest only in the sum of all nodes.
+                for key, samples in (gets + puts).most_common(2 * HOT_KEYS_MAX)
+                if samples >= _SAMPLES_MIN
+            ],
+            notable=[
+                NodeRequest(
+                    age_ms=round(1000 * (now_s - kept.at_s)),
+                    name=_name(kept.key),
+                    kind=kept.kind,
+                    took_ms=kept.took_ms,
+                    error=kept.error,
+                    receipt=encode_receipt(kept.receipt),
+                )
+                for kept in (*self._slow, *self._failed)
+                if now_s - kept.at_s < KEPT_S
+            ],
+        )
+
+
+def _name(key: Key) -> Name:
+    bucket_type, bucket, name = (part.decode("utf-8", "surrogateescape") for part in key)
+    return bucket_type, bucket, name

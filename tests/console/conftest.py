@@ -1,0 +1,42 @@
+"""One cluster and one browser for all tests. A test that stops a node starts it again."""
+
+import pytest_asyncio
+
+from dynamo.client.client import Client
+from dynamo.local.cluster import LocalCluster
+from tests.cluster.harness import free_base_port
+from tests.console.browser import Tab, chromium
+
+shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
+
+
+@shared
+async def browser():
+    async with chromium() as browser:
+        yield await browser.new_context(viewport={"width": 1440, "height": 900})
+
+
+@shared
+async def cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("console") / "data"
+    async with LocalCluster(directory, nodes=4, base_port=free_base_port(4)) as cluster:
+        yield cluster
+
+
+@shared
+async def client(cluster):
+    async with Client(cluster.urls[:1]) as client:
+        await client.create_bucket_type("shop", {"allow_mult": True, "w": "all"})
+        await client.activate_bucket_type("shop")
+        await client.bucket("fruit").put("apple", b"red", content_type="text/plain", w="all")
+        yield client
+
+
+@pytest_asyncio.fixture(loop_scope="session")
+async def tab(browser, cluster, client):
+    """A tab on n1. Every test fails on an error in it, and on a request to another host."""
+    async with await browser.new_page() as page:
+        tab = Tab(page, cluster.urls[0])
+        yield tab
+    assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
+    assert [sent.url for sent in tab.requests if not sent.url.startswith(f"{tab.url}/")] == []

@@ -1,0 +1,134 @@
+"""Looking into keys and changing them, by clicks."""
+
+import json
+from urllib.parse import quote
+
+import pytest
+from playwright.async_api import expect
+
+pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
+
+
+JSON = "application/json"
+MARKUP = '"><img src=x onerror=console.error(1)>'
+
+
+@pytest.fixture
+def carts(client):
+    return client.bucket("carts", bucket_type="shop")
+
+
+async def bodies(bucket, key):
+    return sorted(value.body for value in (await bucket.get(key)).values)
+
+
+async def test_a_conflict_is_made_and_settled_and_the_key_deleted(tab, carts):
+    page = tab.page
+    await carts.put("alice", b'["milk"]', content_type=JSON)
+    await tab.open("keys/shop/carts/alice")
+    await page.get_by_text("Change or delete it").click()
+    await page.get_by_label("New value").fill('["milk", "tea"]')
+    seen = (await carts.get("alice")).context
+    await carts.put("alice", b'["milk",9007199254740993]', content_type=JSON, context=seen)
+    await tab.click("Store in place of the old value…")
+    await tab.confirm("Store")
+
+    await tab.shows("has 2 values", "h1")
+    await expect(page.locator("mark")).to_have_text(['"tea"', "9007199254740993"])
+    await tab.click("Store in place of all 2…")
+    await tab.confirm("Store")
+    await tab.shows("has one value", "h1")
+    assert [*map(json.loads, await bodies(carts, "alice"))] == [["milk", "tea", 2**53 + 1]]
+
+    await page.get_by_text("Change or delete it").click()
+    await tab.click("Delete the key…")
+    await tab.confirm("Delete")
+    await tab.shows("is deleted", "h1")
+    assert await bodies(carts, "alice") == []
+
+
+async def test_a_sibling_that_is_no_text_is_kept_with_its_bytes_and_metadata(tab, carts):
+    url = f"{tab.url}/types/shop/buckets/carts/keys/logo"
+    headers = {
+        "content-type": "image/png",
+        "x-riak-meta-by": "ann",
+        "x-riak-index-size_int": "1, 2",
+        "link": '</buckets/a%2Fb/keys/c+d>; riaktag="t"',
+    }
+    await tab.page.request.put(url, data=bytes(range(256)), headers=headers)
+    await carts.put("logo", b"a draft", content_type="text/plain")
+    await tab.open("keys/shop/carts/logo")
+    await tab.click("Keep this one…")
+    await tab.shows("a draft", "dialog ul")
+    await tab.confirm("Store")
+    kept = await tab.page.request.get(url)
+    assert await kept.body() == bytes(range(256))
+    assert all(text in kept.headers[name] for name, text in headers.items())
+
+
+async def test_names_and_values_are_text_whatever_they_contain(tab):
+    page = tab.page
+    keys = {MARKUP: MARKUP.encode(), "a/b+c %41#?}é": "a/b+c %41#?}é".encode(), "raw": b"raw\xff"}
+    for text, key in keys.items():
+        url = f"{tab.url}/buckets/{quote(MARKUP)}/keys/{quote(key, safe='')}"
+        await page.request.put(url, data=f"<b>{text}", headers={"Content-Type": "text/html"})
+    await tab.open("keys")
+    await tab.click(MARKUP)
+    for text in keys:
+        await page.get_by_role("link", name=text).click()
+        await tab.shows(f"{MARKUP}/{text}", "h1")
+        await tab.shows(f"<b>{text}", ".value pre")
+        address = page.url
+        await tab.click("Look up")
+        assert page.url == address
+        await expect(page.locator("img")).to_have_count(0)
+        await page.go_back()
+    await tab.open("keys/fruit/..")
+    await tab.shows("cannot send")
+
+
+async def test_a_type_is_created_and_its_keys_are_listed_by_the_page(tab, client):
+    page = tab.page
+    await tab.open("keys")
+    await page.get_by_text("Create a bucket type").click()
+    await page.get_by_label("Name").fill("logs")
+    await page.get_by_label("Concurrent writes").select_option("Last write wins")
+    await tab.click("Create…")
+    await tab.confirm("Create")
+    assert (await client.bucket_type("logs"))["props"]["last_write_wins"] is True
+    for number in range(55):
+        await client.bucket("today", bucket_type="logs").put(f"line-{number}", b"x")
+    await tab.click("logs")
+    await tab.click("today")
+    await expect(page.get_by_role("link", name="line-")).to_have_count(50)
+    await tab.click("More keys")
+    await expect(page.get_by_role("link", name="line-")).to_have_count(55)
+
+
+async def test_a_failed_write_says_whether_it_may_have_taken_effect(tab, carts):
+    tab.excused = ["412", "ERR_FAILED"]
+    await tab.open("keys/shop/carts/late")
+    await carts.put("late", b"first")
+    await tab.click("Store as the first value…")
+    await tab.click("Store")
+    await tab.shows("Nothing was changed", "dialog")
+    await tab.page.route("**/keys/late?*", lambda route: route.abort())
+    await tab.click("Store")
+    await tab.shows("may or may not", "dialog")
+    await expect(tab.dialog.get_by_role("button", name="Store")).to_be_disabled()
+    assert await bodies(carts, "late") == [b"first"]
+
+
+async def test_a_stored_value_runs_no_script_in_the_origin_of_the_console(tab, client):
+    tab.excused = ["Content Security Policy", "sandboxed", "403", "404"]
+    page, site, script = tab.page, client.bucket("site"), b"window.ran = true"
+    await site.put("js", script, content_type="text/javascript")
+    await tab.open("overview")
+    await page.evaluate("import('/buckets/site/keys/js').catch(() => {})")
+    assert await page.evaluate("window.ran") is None
+    assert any("/buckets/site/keys/js" in error for error in tab.errors)
+    body = b'<svg xmlns="http://www.w3.org/2000/svg"><script>%b</script></svg>' % script
+    for number, kind in enumerate(("text/html", "image/svg+xml")):
+        await site.put(str(number), body, content_type=kind)
+        assert (await page.goto(f"{tab.url}/buckets/site/keys/{number}")).ok
+        assert await page.evaluate("[window.ran, origin]") == [None, "null"]

@@ -1,0 +1,108 @@
+"""The views of a cluster that is well, loses a node, or is large."""
+
+import asyncio
+import re
+
+import pytest
+from playwright.async_api import expect
+
+from dynamo.errors import DynamoError
+from tests.cluster.harness import dynamo
+from tests.console.canned import thirty_nodes
+
+pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
+
+
+async def key_held_by(bucket, *nodes):
+    """A key with these nodes among its primaries, and where it lives."""
+    for key in map(str, range(1000)):
+        place = await bucket.locate(key)
+        if {one["node"] for one in place["primaries"]}.issuperset(nodes):
+            return key, place
+    raise AssertionError(f"{nodes} share no key")
+
+
+async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, cluster):
+    await tab.page.goto(tab.url)
+    await tab.shows("256 partitions with 3 of 3", ".state")
+    await expect(tab.page.locator("tbody th")).to_have_text(list(cluster.nodes))
+    await expect(tab.page.get_by_role("slider")).to_have_count(3)
+    await tab.shows("no authentication", "footer")
+    await tab.page.get_by_text("seen from").click()
+    await tab.page.get_by_role("link", name="open n2").click()
+    tab.url, tab.requests = cluster.urls[1], []
+    await tab.shows("seen from n2", "header")
+
+
+async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
+    tab, cluster, client
+):
+    page, bucket = tab.page, client.bucket("outage")
+    key, place = await key_held_by(bucket, "n1", "n4")
+    stand_in = place["stand_ins"][0]["node"]
+    held = (await client.ring())["loads"]["n4"]["replicas"]
+    await tab.open("overview")
+    await cluster.nodes["n4"].kill()
+    try:
+        await tab.shows(re.compile(f"n4 .*: {held} of 256 .* 2 of 3"), "h1", timeout=5000)
+        async with dynamo("status", "--node", tab.url) as status:
+            await status.says(re.escape(await page.inner_text("h1")))
+        await bucket.put(key, b"x", w=3)
+        with pytest.raises(DynamoError):
+            await bucket.get(key, pr=3)
+        await tab.shows("1 write waits for n4")
+
+        await tab.open("ring")
+        await page.get_by_label("Bucket/key").fill(f"outage/{key}")
+        await tab.click("Show its way")
+        await tab.shows(f"partition {place['partition']} of 256", ".steps")
+        await tab.shows(f"{stand_in} stands in", ".stops")
+        await page.get_by_role("link", name="Keys", exact=True).click()
+        await tab.shows(re.compile(f"{stand_in}.*1 value"), "tr:has-text('stand-in for n4')")
+        await tab.shows("no answer", "tr:has(th:text('n4'))")
+        await tab.open("traffic")
+        await expect(page.locator(".request", has_text="failed").first).to_contain_text(
+            f"outage/{key}"
+        )
+        await tab.shows("Without n4")
+    finally:
+        await cluster.nodes["n4"].restart()
+    await tab.open("overview")
+    await tab.shows("All 4 nodes are up")
+
+
+async def test_traffic_names_the_hot_key_and_the_replica_that_was_slow(tab, cluster, client):
+    bucket = client.bucket("busy")
+    key, _ = await key_held_by(bucket, "n1", "n3")
+    for _ in range(200):
+        await bucket.get("front-page")
+    cluster.nodes["n3"].pause()
+    asyncio.get_running_loop().call_later(0.4, cluster.nodes["n3"].resume)
+    await bucket.put(key, b"x", w=3)
+    tab.url = cluster.urls[1]
+    await tab.open("traffic")
+    await tab.shows("busy/front-page", ".hot tbody tr:first-child")
+    await tab.page.locator("summary", has_text=f"busy/{key}").click()
+    await tab.shows("waited for n3", ".request[open]")
+    await expect(tab.page.locator(".request[open] .lane")).to_have_count(3)
+
+
+async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
+    page, names = tab.page, tab.page.locator("tbody th")
+    await thirty_nodes(tab)
+    await tab.open("overview")
+    await expect(names).to_have_text(["n17", "n23", "n30", "n1", "n2", "n3", "n4", "n5"])
+    await tab.click("Show all 30 nodes")
+    await expect(names).to_have_count(30)
+
+    await tab.can("/admin/members/n17", {})
+    await tab.click("remove n17")
+    await expect(tab.dialog.get_by_role("button", name="Remove")).to_be_disabled()
+    await page.keyboard.type("n17")
+    await tab.confirm("Remove n17")
+
+    await tab.open("ring")
+    await tab.shows("10 of 25 replicas")
+    await tab.shows("2 partitions wait for n17")
+    await page.get_by_role("slider").press("Home")
+    await tab.shows("n30 is copying", ".stops")

@@ -1,0 +1,123 @@
+"""What whole nodes report about their cluster while things go wrong."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.codec import decode_context
+from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.history import STEPS
+from dynamo.errors import DynamoError
+from tests.simulation.asking import get, key_of, put
+from tests.simulation.links import Cut
+from tests.simulation.scenario import in_world
+from tests.simulation.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+ALL = WriteQuorum(n=3, w=3, dw=3)
+ONE = WriteQuorum(n=3, w=1, dw=1)
+
+
+async def verdict(world):
+    return (await world.call("n1", lambda node: node.reports.health())).verdict
+
+
+def test_a_frozen_node_is_slow_then_away_then_back():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "a", ALL)
+        world.freeze("n3")
+        began_s = world.loop.time()
+        assert (await verdict(world)).troubles == {"n3": "slow"}
+        assert world.loop.time() - began_s < 1.2
+        await asyncio.sleep(3)
+        away = await verdict(world)
+        assert (away.tone, away.away, away.live) == ("warn", ["n3"], [0, 0, 32, 0])
+        world.thaw("n3")
+        await world.all_well()
+        assert (await verdict(world)).tone == "ok"
+        history = await world.call("n1", lambda node: node.reports.history())
+        assert [event.text for event in history.events[-2:]] == ["n3 away", "n3 back"]
+
+    in_world(1, Options(), scenario)
+
+
+def test_a_node_that_others_reach_is_not_called_away():
+    async def scenario(world):
+        await world.start_all()
+        world.network.cut("n1", "n3", next(iter(Cut)))
+        await until(lambda: world.thinks("n1", "n3") == "down", within_s=60, every_s=1)
+        cut = await verdict(world)
+        assert (cut.tone, cut.away, cut.removable) == ("warn", [], None)
+
+    in_world(1, Options(), scenario)
+
+
+def test_a_malformed_report_counts_as_none():
+    async def scenario(world):
+        await world.start_all()
+        for report in ([], {"held_bytes": -1, "room_bytes": 1}, float("nan")):
+            world.node("n2").reports.inquiry.offers["vitals"] = lambda _, said=report: said
+            assert "n2" in (await verdict(world)).unknown
+
+    in_world(1, Options(), scenario)
+
+
+def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
+    async def scenario(world):
+        await world.start_all()
+        world.machines["n1"].disk.full = True
+        with pytest.raises(DynamoError):
+            await put(world, "n1", KEY, "a", ONE)
+        world.machines["n1"].disk.full = False
+        reports = world.node("n1").reports
+        assert (await verdict(world)).troubles == {"n1": "cannot store"}
+        await asyncio.sleep(301)
+        assert (await verdict(world)).troubles == {}
+        assert len((await reports.traffic()).notable) == 1
+        await asyncio.sleep(3300)
+        assert (await reports.traffic()).notable == []
+        assert len(reports.recorder.steps()) in (STEPS, STEPS + 1)
+
+    settings = replace(Options().settings, heartbeat_interval_s=60.0, gossip_interval_s=60.0)
+    alone = Options(nodes=1, seeds=1, settings=settings)
+    in_world(1, alone, scenario, limit_s=4000, excused=["a write could not be stored"])
+
+
+def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
+    async def scenario(world):
+        await world.start_all()
+        for _ in range(500):
+            reads = (get(world, name, KEY, ReadQuorum(n=3, r=1)) for name in ("n2", "n3"))
+            await asyncio.gather(asyncio.sleep(0.2), *reads)
+        history = await world.call("n1", lambda node: node.reports.history())
+        assert history.steps[-2].gets_s == pytest.approx(10, rel=0.05)
+        (hot,) = (await world.call("n1", lambda node: node.reports.traffic())).hot
+        assert hot.gets_s == pytest.approx(10, rel=0.35)
+
+    in_world(1, Options(clocks_ms=10**7), scenario)
+
+
+def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
+    async def copies(node):
+        return await node.reports.copies(encode_key(KEY), node.properties.of(Bucket(*KEY[:2])))
+
+    async def scenario(world):
+        await world.start_all()
+        for writer, other in (("n1", "n2"), ("n2", "n1")):
+            await world.stop(other)
+            await put(world, writer, KEY, writer, ONE)
+            await world.start_all()
+        for _ in range(2):
+            found = await world.call("n1", copies)
+            assert [sibling.body for sibling in found.siblings] == [b"n2", b"n1"]
+            assert [one.standing for one in found.copies if one.asked] == ["behind", "behind"]
+        await put(world, "n1", KEY, "both", ONE, context=decode_context(found.context))
+        assert [one.body for one in (await world.call("n2", copies)).siblings] == [b"both"]
+
+    settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
+    in_world(1, Options(nodes=2, settings=settings), scenario)

@@ -1,0 +1,39 @@
+"""Clusters in some state, as the verdict gets them."""
+
+from collections import Counter
+
+from dynamo.core.reports.vitals import Counts, Moving, NodeHealth, Situation, Vitals
+
+NOW_MS = 1_795_000_000_000
+
+
+def replicas_of(names, n):
+    """256 partitions, each on n neighbours."""
+    return [[names[(p + i) % len(names)] for i in range(min(n, len(names)))] for p in range(256)]
+
+
+def situation(count=4, *, down=(), joining=(), ns=(3,), moving=None, **vitals):
+    """Nodes n1, n2, ... as n1 sees them; `n2={...}` changes the vitals of n2."""
+    names = [f"n{i + 1}" for i in range(count)]
+    serving = [name for name in names if name not in joining]
+    well = {
+        "held_bytes": 10**9,
+        "room_bytes": 10**10,
+        "unreached": down,
+        "recent": Counts(node_gets=1000),
+    }
+    nodes = [
+        NodeHealth(
+            node=name,
+            state="joining" if name in joining else "member",
+            opinion="down" if name in down else "up",
+            partitions=sum(name in nodes for nodes in replicas_of(serving, ns[0])),
+            away_since_ms=NOW_MS - 240_000 if name in down else None,
+            vitals=None if name in down else Vitals(**well | vitals.get(name, {})),
+        )
+        for name in names
+    ]
+    sets = {n: Counter(map(frozenset, replicas_of(serving, n))) for n in ns}
+    return Situation(
+        me="n1", nodes=nodes, n_val=ns[0], replica_sets=sets, moving=moving or Moving()
+    )

@@ -1,0 +1,33 @@
+from dynamo.core.reports.traffic import (
+    COUNTED_KEYS_MAX,
+    REQUESTS_MAX,
+    FrequentKeys,
+    NodeRequest,
+    NodeTraffic,
+    traffic_of,
+)
+
+
+def test_a_hot_key_is_found_among_any_number_of_others_in_bounded_memory():
+    keys = FrequentKeys()
+    for number in range(20_000):
+        keys.add("hot" if number % 20 == 0 else number)
+        assert len(keys.counts) <= COUNTED_KEYS_MAX
+    assert 1000 - 20_000 / COUNTED_KEYS_MAX <= keys.counts["hot"] <= 1000
+
+
+def test_rates_add_up_and_slow_requests_do_not_displace_a_failure():
+    name = ("t", "b", "k")
+    slow = [NodeRequest(age, name, "get", 60, None, "{}") for age in range(30)]
+    failed = NodeRequest(900, name, "put", 1, "timeout", "no receipt")
+    traffic = traffic_of(
+        {
+            "n1": NodeTraffic(requests_s=9, hot=[(name, 2, 1)], notable=slow),
+            "n2": NodeTraffic(requests_s=9, hot=[(name, 3, 0)], notable=[failed]),
+            "n3": None,
+        },
+        1000,
+    )
+    assert [(key.gets_s, key.puts_s) for key in traffic.hot] == [(5, 1)]
+    assert [one.error for one in traffic.notable] == [None] * REQUESTS_MAX + ["timeout"]
+    assert traffic.silent == ["n3"]

@@ -1,0 +1,88 @@
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from dynamo.core.reports.verdict import judge
+from dynamo.core.reports.vitals import Counts, KeptHints, Latencies, Moving
+from tests.unit.core.reports.situations import replicas_of, situation
+
+HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}
+SLOW = {"latencies": Latencies(put_p50_ms=900)}
+
+
+def with_n4(**changes):
+    well = situation()
+    return replace(well, nodes=[*well.nodes[:3], replace(well.nodes[3], **changes)])
+
+
+def joins(**moving):
+    return situation(5, joining=["n5"], moving=Moving(partitions=40, **moving))
+
+
+CASES = {
+    "well": (situation(), "ok", ["3 live"]),
+    "several n_val": (situation(ns=(3, 1)), "ok", ["1 to 3"]),
+    "empty": (situation(1, ns=(1,), n1={"is_empty": True}), "ok", ["No data"]),
+    "alone": (situation(1, ns=(1,)), "warn", ["one node"]),
+    "too small": (situation(2), "warn", ["2 nodes", "2 of 3"]),
+    "one down": (situation(down=["n3"], n1=HINTS, n2=HINTS), "warn", ["n3", "192 of", "2,418"]),
+    "two down": (situation(down=["n3", "n4"]), "bad", ["n3 and n4", "128 of", "1 of 3"]),
+    "three down": (situation(down=["n2", "n3", "n4"]), "bad", ["64 of", "no live"]),
+    "only replica down": (situation(down=["n3"], ns=(3, 1)), "bad", ["n_val 1", "64 of"]),
+    "joiner down": (situation(5, down=["n5"], joining=["n5"]), "warn", ["n5"]),
+    "back": (situation(n1=HINTS), "ok", ["1,209", "n3"]),
+    "link cut": (situation(down=["n3"], n2={"unreached": []}), "warn", ["n1 cannot reach n3"]),
+    "disk lost": (situation(n2={"refills": True}), "warn", ["n2", "192 of"]),
+    "disk full": (situation(n2={"room_bytes": 0}), "bad", ["n2", "room"]),
+    "disk filling": (situation(n2={"room_bytes": 10**8}), "warn", ["n2", "90 %"]),
+    "disk stalled": (situation(n2={"stalled_s": 4}), "bad", ["n2"]),
+    "commits": (situation(n2={"recent": Counts(commits_failed=7)}), "bad", ["n2", "7 writes"]),
+    "damage": (situation(n2={"recent": Counts(corrupted_records=1)}), "warn", ["n2"]),
+    "hint room": (situation(n2={"recent": Counts(hints_refused=1)}), "warn", ["n2", "hints"]),
+    "one unmet": (situation(n2={"recent": Counts(reads_unmet=1)}), "ok", ["3 live"]),
+    "unmet": (situation(n2={"recent": Counts(reads_unmet=30)}), "warn", ["30", "quorum"]),
+    "overload": (situation(n2={"recent": Counts(http_shed=900)}), "bad", ["900", "overload"]),
+    "slow for clients": (situation(n2=SLOW | {"requests_s": 5}), "warn", ["n2 is slow"]),
+    "one slow request": (situation(n2=SLOW | {"requests_s": 0.02}), "ok", ["3 live"]),
+    "slow for peers": (with_n4(answer_ms=400), "warn", ["n4 is slow"]),
+    "no report": (with_n4(vitals=None), "warn", ["n4"]),
+    "twice": (with_n4(duplicate="b:1"), "bad", ["n4", "twice"]),
+    "waiting": (with_n4(state="waiting"), "ok", ["n4 waits"]),
+    "joins": (joins(), "ok", ["n5", "40"]),
+    "move waits": (joins(waits={"n2": "no room"}), "warn", ["waits for n2"]),
+    "no majority": (joins(lacks_majority=True), "warn", ["majority"]),
+}
+
+
+@pytest.mark.parametrize(("now", "tone", "facts"), CASES.values(), ids=CASES)
+def test_the_sentence_has_the_urgency_and_the_facts(now, tone, facts):
+    verdict = judge(now)
+    assert verdict.tone == tone
+    assert [fact for fact in facts if fact not in verdict.sentence] == []
+
+
+def test_the_worst_finding_comes_first_and_hides_no_other():
+    verdict = judge(situation(down=["n3"], n2={"room_bytes": 0}))
+    assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]
+    assert "n3" in verdict.unknown
+
+
+def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
+    now = situation(2, ns=(1,), joining=["n2"], moving=Moving(partitions=9))
+    assert "safe" not in judge(now).meaning
+
+
+@given(
+    count=st.integers(1, 7),
+    ns=st.lists(st.integers(1, 5), min_size=1, unique=True),
+    down=st.sets(st.sampled_from([f"n{i}" for i in range(2, 8)])),
+)
+def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count, ns, down):
+    names = [f"n{i + 1}" for i in range(count)]
+    verdict = judge(situation(count, down=sorted(down), ns=ns))
+    live = {n: [len(set(nodes) - down) for nodes in replicas_of(names, n)] for n in ns}
+    assert verdict.live == [live[ns[0]].count(i) for i in range(ns[0] + 1)]
+    assert (verdict.tone == "bad") == any(min(live[n]) < min(n, 2) for n in ns)
+    assert verdict.tone != "bad" or "safe" not in verdict.meaning
+    assert verdict.removable is None or all(min(some) for some in live.values())
