@@ -40,8 +40,9 @@ async def measure(directory, base_port, seconds):
         show("no console, n1 to n5", idle)
         for what, urls in (("ten on n1", cluster.urls[:1] * 10), ("two each", cluster.urls * 2)):
             async with chromium() as browser:
+                context = await browser.new_context()
                 for url, view in zip(urls, VIEWS, strict=True):
-                    await Tab(await browser.new_page(), url).open(view)
+                    await Tab(await context.new_page(), url).open(view)
                 busy = await cpu_percent(cluster, seconds)
             show(f"added by {what}", [b - i for b, i in zip(busy, idle, strict=True)])
 

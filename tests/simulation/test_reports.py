@@ -57,6 +57,20 @@ def test_a_node_that_others_reach_is_not_called_away():
     in_world(1, Options(), scenario)
 
 
+def test_a_join_that_waits_for_a_dead_node_names_both():
+    async def scenario(world):
+        for name in world.names[:4]:
+            await world.start(name)
+        await world.all_well()
+        world.crash("n3")
+        await world.start("n5")
+        await asyncio.sleep(15)
+        (move,) = (await verdict(world)).also
+        assert (move.tone, "n5" in move.sentence, "n3" in move.sentence) == ("warn", True, True)
+
+    in_world(1, Options(nodes=5), scenario)
+
+
 def test_a_malformed_report_counts_as_none():
     async def scenario(world):
         await world.start_all()

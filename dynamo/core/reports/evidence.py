@@ -25,6 +25,7 @@ class Finding(Struct, frozen=True):
         meaning: what it means, in a few words.
         sentence: what is the case.
         can_wait: whether it can wait, and why.
+        presses: a warning that cannot wait until morning.
     """
 
     tone: Tone
@@ -32,6 +33,7 @@ class Finding(Struct, frozen=True):
     sentence: str
     can_wait: str
     to_do: str
+    presses: bool = False
 
 
 class Evidence:

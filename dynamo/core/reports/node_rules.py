@@ -60,11 +60,13 @@ def disks(seen: Evidence) -> Iterator[Finding]:
     if filling := seen.where(_SIGNS["nearly full"]) - full:
         said = f"{subject(filling, 'has', 'have')} used over 90 % of the room for data."
         wait = "Not for long. A full disk refuses writes."
-        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_room)
+        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_room, presses=True)
     if damaged := seen.where(_SIGNS["damaged"]):
         said = f"{listed(damaged)} found damaged records {LATELY}."
         wait = "Not for long. They are replaced from other replicas, but the disk may be failing."
-        yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
+        yield Finding(
+            Tone.WARN, "Records were damaged", said, wait, "Check the disk.", presses=True
+        )
     if crowded := seen.where(lambda vitals: vitals.recent.hints_refused):
         yield Finding(
             Tone.WARN,
@@ -72,6 +74,7 @@ def disks(seen: Evidence) -> Iterator[Finding]:
             f"{listed(crowded)} had no room for hints {LATELY}.",
             "Not for long. Writes that need a stand-in may fail.",
             "Start the nodes that are away, or raise `hints_bytes_max`.",
+            presses=True,
         )
 
 
@@ -153,4 +156,4 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
         said = f"{many(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
     tone = Tone.BAD if failed > ALARMING_SHARE * requests else Tone.WARN
-    yield Finding(tone, "Requests failed", said, "Not if it goes on.", to_do)
+    yield Finding(tone, "Requests failed", said, "Not if it goes on.", to_do, presses=True)

@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.divergence import DivergenceReport
@@ -47,9 +47,16 @@ def state_of(ring: Ring, node: NodeId) -> State:
     placement = ring.placement
     if placement is None or node not in placement.members:
         return "waiting"
+    if node in placement.joiners:
+        return "joining"
     if node in placement.staying:
-        return "joining" if node in placement.joiners else "member"
+        return "receiving" if node in _receivers(placement) else "member"
     return "waiting" if placement.members[node].state is SeatState.WAITS else "leaving"
+
+
+@lru_cache(maxsize=1)
+def _receivers(placement: Placement) -> set[NodeId]:
+    return {node for partition in placement.targets for node in placement.newcomers(partition)}
 
 
 @lru_cache(maxsize=1)

@@ -89,7 +89,8 @@ def _between(low: int, high: int) -> str:
 def _reserve(seen: Evidence, node: str = "node") -> str:
     if seen.fewest < 2:
         return "Keys with one replica are out of reach if their node fails."
-    return f"{many(seen.fewest - 1, node)} may fail, and every partition still has a live replica."
+    spare = f"One {node}" if seen.fewest == 2 else many(seen.fewest - 1, node)
+    return f"{spare} may fail, and every partition still has a live replica."
 
 
 def moves(seen: Evidence) -> Iterator[Finding]:
@@ -100,11 +101,13 @@ def moves(seen: Evidence) -> Iterator[Finding]:
         for state, verb in (("joining", "join"), ("leaving", "leave"))
         if (nodes := seen.in_state(state))
     ]
+    if not changes and (receivers := seen.in_state("receiving")):
+        changes = [f"{subject(receivers, 'takes', 'take')} over data"]
     change = ", ".join(changes) or "The placement changes"
     if moving.partitions and (moving.lacks_majority or moving.waits):
         awaited = "a majority of the members" if moving.lacks_majority else listed(moving.waits)
         obstacles = [f"{n}: {why}." for n, why in moving.waits.items() if n in seen.vitals]
-        to_do = obstacles[0] if obstacles else "It goes on when the nodes answer again."
+        to_do = obstacles[0] if obstacles else "It goes on by itself afterwards."
         yield Finding(
             Tone.WARN,
             "A move waits",

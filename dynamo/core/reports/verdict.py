@@ -29,7 +29,7 @@ _RULES: Final = (
 """Causes come before their effects; this order decides between equally urgent findings."""
 
 
-class Verdict(Finding, frozen=True):
+class Verdict(Finding, frozen=True, kw_only=True):
     """The state of a cluster in words: its most urgent finding, and the others.
 
     Attributes:
@@ -75,6 +75,7 @@ def judge(situation: Situation) -> Verdict:
     findings = [finding for rule in _RULES for finding in rule(seen)]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
     first, *also = findings or [replica_rules.all_in_place(seen)]
+    pressing = next((one for one in findings if one.presses or one.tone is Tone.BAD), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
     is_removable = len(down) == len(seen.away) == 1 and seen.fewest and len(situation.nodes) > 2
@@ -82,7 +83,8 @@ def judge(situation: Situation) -> Verdict:
         tone=first.tone,
         meaning=first.meaning,
         sentence=first.sentence,
-        can_wait=first.can_wait,
+        can_wait=first.can_wait if pressing is first else f"Not for long: {pressing.sentence}",
+        presses=pressing.presses,
         to_do=first.to_do,
         clients=_clients(seen),
         also=also,

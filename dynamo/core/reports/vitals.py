@@ -11,7 +11,7 @@ Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Amount = Annotated[float, Meta(ge=0, le=1e18)]
 """Numbers that peers send have bounds, so that sums and ratios of them are finite."""
 
-State = Literal["waiting", "joining", "member", "leaving"]
+State = Literal["waiting", "joining", "receiving", "member", "leaving"]
 
 RECENT_MIN = 5
 """For so many minutes a failure is mentioned."""
@@ -96,7 +96,8 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     """One member, as the asked node sees it.
 
     Attributes:
-        state: `waiting` to be taken in, `joining` or `leaving` while its data moves, or `member`.
+        state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
+            copies more, `leaving`, or just `member`.
         partitions: of how many it serves a replica.
         away_since_ms: since when the asked node has not reached it.
         answer_ms: the shortest time that it took to answer lately.

@@ -26,6 +26,9 @@ PATHS = {
     Resource.OLD_BUCKET: "/riak/b",
     Resource.BUCKET_PROPERTIES: "/buckets/b/props",
     Resource.TYPE_PROPERTIES: "/types/multi/props",
+    Resource.ADMIN_REPORT: "/admin/health",
+    Resource.ADMIN_COPIES: "/admin/copies/b/k",
+    Resource.ADMIN_ME: "/admin/me",
     Resource.ADMIN_MEMBERS: "/admin/members",
     Resource.ADMIN_MEMBER: "/admin/members/n3",
     Resource.ADMIN_PLACEMENT: "/admin/placement",
@@ -129,7 +132,7 @@ async def test_no_route_and_no_method_answers_a_page_of_another_site(header):
         serving(node) as server,
         connected(server) as talk,
     ):
-        for resource in Resource:
+        for resource in set(Resource) - {Resource.CONSOLE, Resource.CONSOLE_FILE}:  # static files
             statuses = set()
             for method in ("GET", "HEAD", "PUT", "POST", "DELETE"):
                 told = await talk.ask(method, PATHS[resource], {**PLAIN, name: text}, b"{}")

@@ -72,7 +72,7 @@ function repair({ equal, incomplete, different, at_ms }, nodes) {
       ["Partitions equal on all replicas", number(equal)],
       ["Not compared with all replicas", number(incomplete)],
       ["Different", number(different)],
-      ["Keys repaired or copied so far", number(sum(nodes, (one) => one.vitals.keys_repaired))],
+      ["Keys repaired since the start", number(sum(nodes, (one) => one.vitals.keys_repaired))],
       [
         "Slowest pace allowed for repair",
         `${number(Math.min(...nodes.map((one) => one.vitals.pacing_rate)))}/s`,

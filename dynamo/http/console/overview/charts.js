@@ -62,6 +62,10 @@ function chart({ title, unit, note, format, lines }, history) {
   );
   const chosen = steps.find((step) => step.at_ms === chosenMs);
   const shown = chosen ?? steps.at(-1);
+  const events = history.events.filter(
+    ({ at_ms }) => at_ms >= shown.at_ms && at_ms < shown.at_ms + stepMs,
+  );
+  const readings = lines.map(([name, field]) => `${name} ${format(shown[field])}`);
   const when = chosen ? `${clock(chosen.at_ms)} UTC` : "now";
 
   // A step without requests has no latency, and one that nobody recorded has nothing: both are gaps.
@@ -79,7 +83,7 @@ function chart({ title, unit, note, format, lines }, history) {
       at: steps.indexOf(shown),
       count: steps.length,
       choose: (at) => choose(steps[at]),
-      text: `${when}: ${lines.map(([name, field]) => `${name} ${format(shown[field])}`).join(", ")}`,
+      text: `${when}: ${[...readings, ...events.map((event) => event.text)].join(", ")}`,
     }),
     onpointermove(event) {
       const box = event.currentTarget.getBoundingClientRect();

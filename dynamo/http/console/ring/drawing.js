@@ -43,7 +43,7 @@ export function drawing(ring, point) {
 
 const liveOf = (nodes, up) => nodes.filter((node) => up.has(node)).length;
 
-function cells({ replicas, n_val, up, moves, colour }) {
+function cells({ replicas, n_val, up, moves, cellColour }) {
   const paths = new Map();
   const add = (look, partition, inner, outer) =>
     paths.set(look, (paths.get(look) ?? "") + slice(partition, replicas.length, inner, outer));
@@ -52,7 +52,7 @@ function cells({ replicas, n_val, up, moves, colour }) {
     nodes.forEach((node, place) => {
       const inner = OUTER - OWNER_WIDTH - place * width;
       add(
-        `${colour(node)}.${up.has(node) ? "up" : "away"}`,
+        `${cellColour(node)}.${up.has(node) ? "up" : "away"}`,
         partition,
         inner,
         place ? inner + 0.75 * width : OUTER,

@@ -23,12 +23,14 @@ export function moveCard({
     const names = nodes.filter((share) => share.state === state).map((share) => share.node);
     return names.length ? `${listed(names)} ${names.length === 1 ? one : more}` : [];
   });
+  const gaining = nodes.filter((one) => one.copies_then > one.copies_now).map((one) => one.node);
   const all = copies_done + copies_moving;
   const warning = (text) => h("p.note", sign("warn", text));
   return [
     h(
       "h2",
-      changes.join(", ") || "Partitions move",
+      changes.join(", ") ||
+        (gaining.length ? `Data moves to ${listed(gaining)}` : "Partitions move"),
       `: ${number(copies_done)} of ${many(all, "replica")} copied`,
     ),
     h("div.progress", meter(all ? copies_done / all : 1)),

@@ -11,6 +11,14 @@ import { moveCard } from "./moves.js";
 /** The partition that is pointed at; null for that of the key. */
 let pointed = null;
 
+/** The only node whose partitions are drawn in colour; null for all. */
+let singled = null;
+
+function single(node) {
+  singled = singled === node ? null : node;
+  redraw();
+}
+
 function point(partition) {
   if (pointed === partition) return;
   pointed = partition;
@@ -66,7 +74,10 @@ function ringOf(table, health, moves, key) {
   const coloured = isFew ? nodes : (focus?.stops.map((stop) => stop.node) ?? []).slice(0, COLOURS);
   const colour = (node) =>
     coloured.includes(node) ? `node-${coloured.indexOf(node)}` : `other-${nodes.indexOf(node) % 2}`;
-  return { ...table, nodes, up, moves, focus, isFew, colour };
+  const cellColour = nodes.includes(singled)
+    ? (node) => (node !== singled ? "other-1" : isFew ? colour(node) : "node-7")
+    : colour;
+  return { ...table, nodes, cellColour, up, moves, focus, isFew, colour };
 }
 
 function ofKey({ partition, hash, copies }) {
@@ -151,7 +162,17 @@ function shares({ nodes, replicas, isFew, colour }) {
     const off = Math.round((100 * all) / mean - 100);
     return h(
       "tr",
-      h("th", { scope: "row" }, isFew && h(`i.swatch.${colour(node)}`), node),
+      h(
+        "th",
+        { scope: "row" },
+        isFew && h(`i.swatch.${colour(node)}`),
+        h(
+          "button.link",
+          { "aria-pressed": String(node === singled), onclick: () => single(node) },
+          node,
+        ),
+        node === singled && h("span.muted", " is shown alone"),
+      ),
       [
         sum(replicas, (some) => some[0] === node),
         all,
@@ -165,6 +186,7 @@ function shares({ nodes, replicas, isFew, colour }) {
       "details",
       { open: isFew },
       h("summary", h("b", `How evenly ${nodes.length} nodes share`)),
+      h("p.note", "Choose a node to see only its partitions."),
       h(
         "table.shares",
         columns(["Node"], ["Owns", "Replicas", "Off the mean"]),

@@ -27,7 +27,11 @@ export function receipt(request) {
     return [
       h("span", one.node, one.stands_in_for && ` for ${one.stands_in_for}`),
       h("span.lane", h("i", { class: look, style })),
-      h("span.num", one.answer, one.ms != null && `, ${latency(one.ms)}`),
+      h(
+        "span.num",
+        isMet && one.ms == null && !one.reason ? "not awaited" : one.answer,
+        one.ms != null && `, ${latency(one.ms)}`,
+      ),
     ];
   };
   return h(
@@ -38,14 +42,14 @@ export function receipt(request) {
     replicas.map((one) => one.reason && h("p.note", `${one.node}: ${one.reason}`)),
     h(
       "p.note",
-      `${request.node} ${isMet ? "answered" : "gave up"} after ${latency(request.took_ms)}. `,
+      `The request to ${request.node} ended after ${latency(request.took_ms)}. `,
       keyLink(request, "Look at the key"),
     ),
   );
 }
 
 function cause(last, tookMs) {
-  if (!last) return "Which replica it waited for is not known to this node.";
+  if (!last) return "It waited for its coordinator, which lists it too if a replica was slow.";
   if (last.ms < tookMs / 2)
     return "Most of the time passed after these answers, or before the replicas were asked.";
   if (last.stands_in_for)

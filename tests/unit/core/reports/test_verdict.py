@@ -68,6 +68,12 @@ def test_the_worst_finding_comes_first_and_hides_no_other():
     assert "n3" in verdict.unknown
 
 
+def test_a_node_that_is_down_cannot_wait_if_the_disk_of_another_fills_up():
+    assert not judge(situation(down=["n3"])).presses
+    verdict = judge(situation(down=["n3"], n2={"room_bytes": 10**8}))
+    assert (verdict.presses, "n3" in verdict.sentence, "n2" in verdict.can_wait) == (True,) * 3
+
+
 def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
     now = situation(2, ns=(1,), joining=["n2"], moving=Moving(partitions=9))
     assert "safe" not in judge(now).meaning

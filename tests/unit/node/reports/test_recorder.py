@@ -1,0 +1,29 @@
+from functools import partial
+
+from dynamo.core.figures import Gauge
+from dynamo.core.reports.vitals import Counts
+from dynamo.node.reports.recorder import Recorder
+from dynamo.node.stats import Stats
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import talking
+
+
+def test_a_disk_is_stalled_only_while_writes_wait_and_none_is_stored():
+    now = {"s": 0, "commits": 0, "commit_queued_bytes": 0}
+    recorder = Recorder(Stats(int), lambda: now["s"], int)
+    recorder.watch(Gauge(name, "", partial(now.get, name)) for name in now)
+    seen = []
+    for commits, queued in [(1, 0), (1, 0), (1, 9), (2, 9), (2, 9), (2, 9), (3, 0)]:
+        now.update(s=now["s"] + 2, commits=commits, commit_queued_bytes=queued)
+        seen.append(recorder.stalled_s())
+    assert seen == [0, 0, 0, 0, 2, 4, 0]
+
+
+async def test_every_figure_that_the_reports_read_by_name_exists():
+    async with running() as node, talking(node) as talk:
+        names = set()
+        node.reports.recorder.read = lambda name: names.add(name) or 0
+        await talk.get("/admin/health")
+        stats = (await talk.get("/stats")).text
+    assert names > set(Counts.__struct_fields__)
+    assert [n for n in names if f'"{n}"' not in stats and f'"{n}_total"' not in stats] == []
