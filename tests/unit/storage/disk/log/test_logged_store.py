@@ -9,9 +9,10 @@ import lmdb
 import pytest
 
 from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError
+from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.disk.lmdb_store import LmdbStore
+from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import Delete, Put, Table
 from tests.cluster.harness import eventually
@@ -96,6 +97,15 @@ async def test_a_store_does_not_open_without_its_log(crashed, name):
     (crashed / name).unlink()
     with pytest.raises(StartupError, match=name):
         LmdbEngine(crashed)
+
+
+async def test_a_backup_has_a_log_that_was_opened_just_as_it_began(crashed, store, monkeypatch):
+    marks, read_mark = [LogMark()], lmdb_copy.read_mark
+    monkeypatch.setattr(lmdb_copy, "read_mark", lambda env: (marks or [read_mark(env)]).pop())
+    with Snapshot(crashed, compact=False) as held:
+        for name, content in {"data.mdb": b"".join(held.chunks()), **held.log}.items():
+            (store / name).write_bytes(content)
+    assert await numbers_in(store) == list(range(20))
 
 
 async def test_a_torn_tail_is_dropped_with_a_warning(crashed, caplog):
