@@ -211,8 +211,8 @@ def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None
     mix = replace(plan.mix, blind=0.5, sizes_bytes=(SIBLINGS_BYTES_MAX - 1000,))
     plan = replace(plan, mix=mix)
     with planted.sends_large_states_whole(), pytest.raises(AssertionError):  # nodes complain of it
-        follow(0, plan)
-    assert rules(0, plan) == set()
+        follow(1, plan)
+    assert rules(1, plan) == set()
 
 
 # -- scenarios of their own ------------------------------------------------------------------------

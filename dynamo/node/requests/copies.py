@@ -39,6 +39,11 @@ class Copies:
             self.differ = next(iter(clocks.values())) != clock
         clocks[node] = clock
 
+    def equal_to(self, nodes: list[NodeId]) -> list[NodeId]:
+        """All nodes that hold the same as one of these."""
+        wanted = {self.clocks[node] for node in nodes}
+        return [node for node, clock in self.clocks.items() if clock in wanted]
+
     def merged(self) -> Siblings | list[NodeId]:
         """The merge of all copies, or the nodes whose states are needed for it.
 

@@ -108,6 +108,7 @@ class Read:
         self._fetching: set[NodeId] = set()
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
+        self._fetch_is_late = False
         self._object_timer: asyncio.TimerHandle | None = None
         self._repairs = env.read_repair
         self._repair_until_s = env.loop.time() + env.stragglers_s_max
@@ -246,14 +247,16 @@ class Read:
         merged = self._copies.merged()
         if isinstance(merged, Siblings):
             return merged
-        if not self._awaits_object:
-            self._fetch([node for node in merged if node not in self._fetching])
-        elif self._object_timer is None:
+        if self._object_timer is None:
             self._object_timer = self._env.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
+        if not self._awaits_object:
+            nodes = self._copies.equal_to(merged) if self._fetch_is_late else merged
+            self._fetch([node for node in nodes if node not in self._fetching])
         return None
 
     def _stop_waiting(self) -> None:
         self._awaits_object = False
+        self._fetch_is_late = bool(self._fetching)
         self._advance()
 
     def _fetch(self, nodes: list[NodeId]) -> None:

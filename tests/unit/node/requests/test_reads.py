@@ -237,6 +237,18 @@ async def test_object_that_does_not_come_does_not_hold_up_a_conflict_either() ->
     assert len(await read.done) == 2
 
 
+async def test_a_fetch_that_stalls_is_repeated_at_a_replica_that_holds_the_same() -> None:
+    replicas = Replicas()
+    read = _read(replicas)
+    read.start()
+    replicas.answer(N1, _whole(OLD))
+    replicas.answer(N2, _version(NEW))
+    replicas.answer(N3, _version(NEW))
+    await asyncio.wait_for(replicas.until([N2, N3]), timeout=5)
+    replicas.answer(N3, _whole(NEW))
+    assert read.done.result() == NEW
+
+
 async def test_failed_object_replica_does_not_make_the_read_wait() -> None:
     replicas = Replicas()
     read = _read(replicas, me=N5)

@@ -1,0 +1,64 @@
+"""The lab's prediction of stale reads, against nodes whose links each have their own delay."""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from itertools import combinations
+
+import numpy as np
+import pytest
+
+from chaos.predictions.staleness import Reading, Writing, legs, visibility
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.asking import get, key_of, put
+from tests.simulation.copies import primaries
+from tests.simulation.links import Weather
+from tests.simulation.scenario import in_world
+from tests.simulation.world import Options
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = Options(
+    nodes=5,
+    commit_s=(0.0, 0.0),
+    weather=Weather(split_share=0),
+    settings=replace(Options().settings, read_repair=False, anti_entropy=False),
+)
+
+
+def delay_links(world, rng):
+    """Returns samples of each link's delay."""
+    samples_s = {}
+    for step, pair in enumerate(rng.sample([*combinations(world.names, 2)], 10)):
+        span_s = 0.01 * step + 0.002, 0.01 * step + 0.007
+        for way in (pair, pair[::-1]):
+            world.network.link(*way).latency_s = partial(rng.uniform, *span_s)
+            samples_s[way] = np.linspace(*span_s)
+    return samples_s
+
+
+@pytest.mark.parametrize("r", [1, 2])
+def test_reads_of_the_quickest_replicas_are_as_stale_as_predicted(r):
+    async def scenario(world):
+        await world.start_all()
+        rng = world.rng("delays")
+        samples_s = delay_links(world, rng)
+        seen, predicted = [], []
+        for key in map(key_of, map(str, range(70))):
+            replicas = primaries(world.node("n1"), key)
+            writer = rng.choice(replicas)
+            await put(world, writer, key, "x", WriteQuorum(n=3, w=1))
+            await asyncio.sleep(0.005)
+            reads = (get(world, at, key, ReadQuorum(n=3, r=r)) for at in world.names)
+            seen += map(len, await asyncio.gather(*reads))
+            there_s, back_s = legs(samples_s, writer, replicas)
+            writing = Writing(there_s=there_s, back_s=back_s, w=1)
+            for at in world.names:
+                there_s, back_s = legs(samples_s, at, replicas)
+                reading = Reading(there_s=there_s, back_s=back_s, r=r)
+                curve = visibility(writing, reading, np.random.default_rng(0), trials=50)
+                predicted.append(curve.chance(0.005))
+        assert np.mean(predicted) < 0.95
+        assert np.mean(seen) == pytest.approx(np.mean(predicted), abs=0.02)
+
+    in_world(1, OPTIONS, scenario)
