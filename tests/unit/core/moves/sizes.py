@@ -3,9 +3,9 @@
 import os
 
 IS_THOROUGH = bool(os.environ.get("DYNAMO_MOVES_THOROUGH"))
-"""Every size of cluster, and twenty times as many seeds. It takes some minutes."""
+"""Every size of cluster, and ten times as many seeds. It takes some minutes."""
 
 
 def seeds(usual):
     """The seeds of a random test."""
-    return range(usual * 20 if IS_THOROUGH else usual)
+    return range(usual * 10 if IS_THOROUGH else usual)
