@@ -16,6 +16,7 @@ from chaos.errors import ClusterError
 from chaos.recording import HeldValue, Placement, ReplicaState
 from chaos.values import text_of
 from dynamo.client.client import Client
+from dynamo.core.cluster.routing_table import decode_table
 from dynamo.errors import DynamoError
 
 Place = tuple[str, str, str]
@@ -86,6 +87,17 @@ class Observer:
         report = await self._eyes[node].members()
         members = cast("Sequence[Mapping[str, object]]", report["members"])
         return frozenset(str(m["node"]) for m in members if m[field] == value)
+
+    async def replicas(self, node: str) -> Sequence[Sequence[str]]:
+        """The nodes that serve each partition, as a node sees it.
+
+        Raises:
+            ClusterError: it does not say.
+        """
+        try:
+            return decode_table(await self._eyes[node].placement()).replicas
+        except DynamoError as error:
+            raise ClusterError(f"{node} does not tell the placement: {error}") from error
 
     async def locate(self, places: Iterable[Place], node: str) -> tuple[Placement, ...]:
         """Where objects belong, as a node sees it.

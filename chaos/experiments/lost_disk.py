@@ -62,7 +62,7 @@ class LostDisk(Experiment):
     )
     faults = (
         f"{KEYS} keys lie still. A node is killed, its disk is emptied, and it starts again. A"
-        f" second time it keeps its disk, and {FEW} of its keys are replaced while it is away."
+        f" second time one keeps its disk, and {FEW} of its keys are replaced while it is away."
         " Hints are not delivered, read repair is switched off, and apart"
         f" from these {FEW} writes no client asks for anything."
     )
@@ -99,6 +99,9 @@ class LostDisk(Experiment):
         node, archive = str(stage.plan.parameters["node"]), Archive(QUORUM, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
+        if stage.plan.name == WIPED:
+            # One with the last partition, which a loop that ends too early leaves out.
+            node = stage.rng.choice((await stage.lab.observer.replicas(node))[-1])
         if not await until(lambda: stage.lab.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
