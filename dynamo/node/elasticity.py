@@ -109,6 +109,7 @@ class Elasticity:
         return Progress(
             epoch=self._view.ring.epoch,
             seat=Seat(config.weight, config.zone, self.voter.id, state),
+            born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied),
             copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
             obstacle=copying.obstacle,

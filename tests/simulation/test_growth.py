@@ -359,11 +359,32 @@ def test_another_node_steers_if_the_first_has_a_full_disk():
 
 def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
     async def hear(node):
-        node.view.say(replace(node.view.my_record, node_id="stray", tokens=(0, 7)))
+        for token, name in enumerate(["stray", "its-peer"]):
+            node.view.say(replace(node.view.my_record, node_id=name, tokens=(token,)))
 
     async def scenario(world):
         await filled(world)
         await world.call("n1", hear)
+        await check_all_there(world)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
+    async def scenario(world):
+        await filled(world)
+        others = [world.add_machine(), world.add_machine()]
+        for name in others:
+            world.machines[name].seeds = {name: name for name in others}
+            world.set_clock(name, -3_600_000)
+        await asyncio.gather(*map(world.start, others))
+        await until(lambda: world.node("n5").serving, within_s=10)
+        await world.stop("n5")
+        world.machines["n5"].seeds = {"n1": "n1"}
+        await world.start("n5")
+        await asyncio.sleep(5)
+        assert "n5" in world.node("n1").view.reachable
+        assert {node.ring.nodes for node in world.running()} == {("n1", "n2", "n3"), ("n4", "n5")}
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)

@@ -23,8 +23,8 @@ Let a write be acknowledged at stage a, and a read begin afterwards and end at s
   write before it answered the read. A replica that has dropped its copy knows a later epoch, and
   refuses.
 * b is later, and O was dropped in between: before M was decided, every node of O knew of the move
-  and refused writes at stage {O} from then on. So the write was acknowledged before. Commits are in
-  order, so it was in the hash trees when M was compared, and all of M have it.
+  and refused writes at stage {O} from then on. So it had taken the write before. It lists its keys
+  for M only after all earlier commits (`node/placement/inventory.py`), so all of M have the write.
 * a is later, and O was dropped in between: every node of O knew of the move before the read began,
   and refuses reads at stage {O}. So the read cannot end at b.
 """
@@ -173,6 +173,11 @@ class Placement:
     def remembers_votes(self, node: NodeId, voter: bytes) -> bool:
         """Whether a member still has the disk with which it is listed."""
         return self.members[node].voter in (voter, b"")
+
+    def is_foreign(self, other: "Placement") -> bool:
+        """Whether another placement is of a cluster that this one must not become a part of."""
+        is_apart = self.members.keys().isdisjoint(other.members)
+        return self.has_grown and other.born_ms != self.born_ms and is_apart
 
     def to_fact(self) -> Fact:
         """The placement as a fact for gossip.

@@ -19,6 +19,7 @@ class Progress:
     Attributes:
         epoch: of the placement that it uses; 0 if it has none.
         seat: the one that it has as a new member.
+        born_ms: of its placement's cluster; None if it has none.
         copied: the moving partitions of which it has all that their old replicas had.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
         obstacle: why its last attempt to copy failed; "" if it did not.
@@ -31,6 +32,7 @@ class Progress:
 
     epoch: int
     seat: Seat
+    born_ms: int | None = None
     copied: frozenset[int] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
     obstacle: Annotated[str, msgspec.Meta(max_length=200)] = ""

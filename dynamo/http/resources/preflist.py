@@ -30,7 +30,7 @@ class Preflist:
         encoded = encode_key(Key(target.bucket_type, target.bucket, target.key))
         partition = ring.partition_of(encoded)
         reachable = {peer for peer in ring.nodes if node.operations.opinion(peer) == "up"}
-        slots = ring.slots(partition, properties.n_val, reachable)
+        slots = node.view.preference_list(encoded, properties.n_val).slots_among(reachable)
         return json_reply(
             {
                 "preflist": [

@@ -93,8 +93,7 @@ class ClusterView:
             self.facts.replace(fact)
             self._apply_member(record)
         elif kind == PLACEMENT:
-            if len(decode_placement(fact).replicas) != self.ring.partitions:
-                raise CodecError("a placement is of another number of partitions")
+            self._check_placement(decode_placement(fact))
             self.facts.replace(fact)
         elif kind in (PROPERTIES, TYPE):
             news = self.properties.decode(fact)
@@ -110,6 +109,12 @@ class ClusterView:
             except Exception:  # the fact is learnt already, and the other callbacks need it too
                 log.exception("a callback for a new fact failed", extra={"fact": repr(fact.name)})
         return True
+
+    def _check_placement(self, placement: Placement) -> None:
+        if len(placement.replicas) != self.ring.partitions:
+            raise CodecError("a placement is of another number of partitions")
+        if self.ring.placement is not None and self.ring.placement.is_foreign(placement):
+            raise CodecError("a placement is of another cluster with the same name")
 
     def _check_room(self, fact: Fact, *, is_member: bool) -> None:
         facts = self.facts
@@ -149,7 +154,11 @@ class ClusterView:
         old = placement_of_tokens(self.membership.all(), self.ring.partitions)
         if old is None or (now is not None and old.to_fact() == now.to_fact()):
             return
-        if now is None or now.is_of_tokens or old.to_fact() > now.to_fact():
+        if (
+            now is None
+            or now.is_of_tokens
+            or (old.to_fact() > now.to_fact() and not now.is_foreign(old))
+        ):
             self._apply(old)
 
     def placement_is_stored(self, placement: Placement) -> None:

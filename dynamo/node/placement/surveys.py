@@ -35,7 +35,9 @@ class Surveys(Part):
             NotReady: it has no placement yet.
         """
         told = await self.ask_all()
-        return Survey(self._view.placement, told, self._view.removed_members())
+        placement = self._view.placement
+        ours = {n: said for n, said in told.items() if said.born_ms in (None, placement.born_ms)}
+        return Survey(placement, ours, self._view.removed_members())
 
     async def ask_all(self) -> dict[NodeId, Progress]:
         """What the nodes tell that answer in time."""
