@@ -11,8 +11,11 @@ let showsAll = false;
 
 export function nodeTable(health) {
   const { nodes, verdict } = health;
-  const rank = (one) =>
-    !one.vitals ? 0 : Object.hasOwn(verdict.troubles, one.node) || one.state !== "member" ? 1 : 2;
+  const rank = ({ node, state, vitals }) => {
+    if (!vitals) return 0;
+    // Receivers may be folded away: when one node leaves, all others receive.
+    return Object.hasOwn(verdict.troubles, node) ? 1 : ({ receiving: 2, member: 3 }[state] ?? 1);
+  };
   const sorted = nodes.toSorted((a, b) => rank(a) - rank(b) || byName(a.node, b.node));
   const folds = nodes.length > ROWS_MAX;
   const shown = sorted.filter((one, at) => showsAll || !folds || at < ROWS_FOLDED || rank(one) < 2);
