@@ -81,14 +81,16 @@ class Load:
 
     async def _dial(self, node: int, phase: Phase) -> Connection | None:
         address = self._plan.nodes[node]
+        connection = self._kind(phase, self._requests[node])
         try:
             async with self._dials[node], asyncio.timeout(min(DIAL_S, self._plan.timeout_s)):
-                _, connection = await asyncio.get_running_loop().create_connection(
-                    lambda: self._kind(phase, self._requests[node]),
+                await asyncio.get_running_loop().create_connection(
+                    lambda: connection,
                     address.host,
                     address.port,
                 )
         except OSError as error:
+            connection.connection_lost(error)  # uvloop omits this if it was made just too late
             self._phase.tally.dials_failed[_reason(error)] += 1
             return None
         return connection

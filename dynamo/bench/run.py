@@ -17,6 +17,7 @@ from dynamo.bench.summary import CpuUse, Summary, summarize
 from dynamo.bench.tally import Tally
 from dynamo.errors import DynamoError
 
+_DIALS_PER_S = 2000  # on a slow machine
 _PROGRESS_S = 0.2  # interval of progress reports
 
 
@@ -99,7 +100,8 @@ async def _preload(plan: Plan, env: Environment, shares: list[list[bytes]]) -> N
 async def _measure(
     plan: Plan, env: Environment, shares: list[list[bytes]], processes: NodeProcesses
 ) -> Summary:
-    begin_s = env.now_s()
+    # Requests that fell due while connections are dialled would make all later ones late.
+    begin_s = env.now_s() + (0.0 if plan.rate is None else plan.connections / _DIALS_PER_S)
     start_s = begin_s + plan.warmup_s
     end_s = start_s + plan.duration_s
     tally = Tally(start_s=start_s, deadline_s=inf if plan.deadline_s is None else plan.deadline_s)
@@ -131,7 +133,7 @@ async def _measure(
             await asyncio.sleep(_PROGRESS_S)
             for pid in processes.pids:
                 rss_bytes_max[pid] = max(rss_bytes_max.get(pid, 0), rss_bytes(pid) or 0)
-            done = min(1.0, (env.now_s() - begin_s) / (end_s - begin_s))
+            done = min(1.0, max(env.now_s() - begin_s, 0.0) / (end_s - begin_s))
             env.progress("load", done, tally.ok)
         carrying.cancel()
     return summarize(

@@ -59,10 +59,11 @@ async def measure(directory, asked):
             os.sched_setaffinity(0, [for_load])
         duration = f"--duration-s {asked.duration_s}"
         for _ in range(asked.rounds):
-            peak = await bench(cluster, f"{duration} --connections 1000")
+            peak = await bench(cluster, f"{duration} --connections {asked.connections // 8}")
             rate = round(asked.times * peak["ok_per_s"])
             over = await bench(
-                cluster, f"{duration} --connections 8000 --rate {rate} --deadline-s 1"
+                cluster,
+                f"{duration} --connections {asked.connections} --rate {rate} --deadline-s 1",
             )
             share = over["ok_per_s"] / peak["ok_per_s"]
             seconds = [second["ok"] for second in over["seconds"]]
@@ -75,6 +76,7 @@ def main():
     parser.add_argument("--times", type=float, default=3.0)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--duration-s", type=float, default=8.0)
+    parser.add_argument("--connections", type=int, default=8000, help="the peak uses an eighth")
     parser.add_argument("--apart", action="store_true")
     asked = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
