@@ -7,7 +7,8 @@ is refused at once. Three situations look like overload and are not:
 * Requests wait for something else: a replica that died, a long listing, a slow disk. The node can
   take more, so requests are refused only while the event loop runs late.
 * A burst. It is over soon, and a refused client would only send its request again. So requests are
-  refused only after an overload of `BURST_QUEUES` times `queue_s_max`.
+  refused only after an overload of `BURST_QUEUES` times `queue_s_max`, or if they would wait that
+  long: the queue of a steep overload would otherwise make all answers late for seconds.
 * Few requests on a machine that other programs keep busy. How many requests are completed shows the
   node's capacity only during an overload; at other times it shows the demand.
 """
@@ -27,6 +28,9 @@ all."""
 
 BURST_QUEUES: Final = 2
 """An overload counts as a burst for this many times `queue_s_max`."""
+
+BURST_MIN: Final = 1024
+"""So many requests of a burst are admitted, since the capacity may not be known yet."""
 
 STOOD_STILL_S: Final = 1.0
 """A loop this late was stopped, or its machine was. That says nothing about capacity."""
@@ -108,8 +112,12 @@ class Admission:
             self._overloaded_s = min(self._overloaded_s + elapsed_s, 2 * self._burst_s_max)
         else:
             self._overloaded_s = max(self._overloaded_s - elapsed_s, 0.0)
-        is_burst = self._overloaded_s <= self._burst_s_max
-        self.limit = self.in_flight_max if is_burst else self._in_time
+        if self._overloaded_s > self._burst_s_max:
+            self.limit = self._in_time
+        elif is_late:
+            self.limit = min(self.in_flight_max, max(BURST_MIN, BURST_QUEUES * self._in_time))
+        else:
+            self.limit = self.in_flight_max
 
 
 def _weight(elapsed_s: float, memory_s: float) -> float:

@@ -116,6 +116,15 @@ def test_of_more_than_a_node_carries_it_answers_what_it_can_in_time(times, at_on
     assert len(refused) == pytest.approx((times - 1) * 26 * 1000, rel=0.1)
 
 
+@pytest.mark.parametrize("times", [3, 10])
+def test_the_beginning_of_an_overload_leaves_no_long_queue_behind(times):
+    node = Node(per_s=1000)
+    node.run(10, per_s=times * 1000)
+    in_time = [one for one in node.answered if one.waited_s < 1]
+    assert longest_wait_s(node.answered) < 1.6
+    assert len(in_time) > 0.85 * len(node.answered)
+
+
 def test_the_limit_follows_what_the_node_carries():
     node = Node(per_s=4000)
     node.run(20, per_s=8000)
