@@ -72,6 +72,15 @@ class Replica(Part):
         """Store what is sent from now on, or refuse it because this node is leaving."""
         self._takes_writes = takes
 
+    def check_takes_writes(self) -> None:
+        """Check that this node stores what is sent.
+
+        Raises:
+            NotReady: it is leaving.
+        """
+        if not self._takes_writes:
+            raise NotReady("this node is leaving the cluster")
+
     def put(self, request: ReplicaPut, respond: Respond) -> None:
         """Merge a state into the copy or the hint, and answer when it is on disk.
 
@@ -82,6 +91,7 @@ class Replica(Part):
             BadRequest: the hint is for an invalid node id.
             CodecError: the state does not decode.
             HintsFull: there is no room for the hint.
+            NotReady: this node is leaving.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
         """
@@ -89,8 +99,7 @@ class Replica(Part):
         def stored(error: DynamoError | None) -> None:
             respond(self.outcome(error))
 
-        if not self._takes_writes:
-            raise NotReady("this node is leaving the cluster")
+        self.check_takes_writes()
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)

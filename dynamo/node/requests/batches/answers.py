@@ -61,7 +61,9 @@ class BatchAnswers(Part):
 
         Raises:
             BadRequest: the batch is malformed.
+            NotReady: this node is leaving.
         """
+        self._replica.check_takes_writes()
         _check(request.keys, request.states)
         awaited = len(request.keys)
         if not awaited:

@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.siblings import EMPTY
-from dynamo.errors import BadRequest, CodecError, PeerLost
+from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
 from dynamo.node.requests.batches.answers import KEYS_MAX, BatchAnswers
 from dynamo.node.requests.batches.puts import PutBatches
 from dynamo.node.requests.replica import Replica
@@ -24,9 +24,10 @@ A, B, C = (encode_key(Key(b"default", b"b", name)) for name in (b"a", b"b", b"c"
 STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 
 
-def answering():
+def answering(*, takes_writes=True):
     objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
     replica = Replica(objects, None, Counters(), lambda: 0, partitions=1)
+    replica.take_writes(takes_writes)
     return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
 
 
@@ -55,6 +56,11 @@ async def test_a_write_that_fails_does_not_affect_the_others():
     assert isinstance(to_error(replies[1]), CodecError)
     held = answers.get(ReplicaGets([A, B, C], [True] * 3, 1))
     assert held == ([clock_of(STATE), b"", clock_of(STATE)], [])
+
+
+async def test_a_node_that_leaves_refuses_a_batch_of_writes():
+    with pytest.raises(NotReady):
+        await stored(answering(takes_writes=False), ReplicaPuts([A, B], [STATE] * 2, 1))
 
 
 async def test_a_batch_has_one_epoch_and_fits_into_a_message():
