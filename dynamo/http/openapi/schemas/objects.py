@@ -20,6 +20,7 @@ def _asked(description: str) -> Json:
         stands_in_for=of("The primary in whose place it was asked.", TEXT),
         version=of("What it holds: equal tags are equal versions.", TEXT),
         reason=of("Why it failed.", TEXT),
+        asked_ms=of("When it was asked.", NUMBER),
         ms=_MS,
     )
     return of(description, array(of_a_node))
