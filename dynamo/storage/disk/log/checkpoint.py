@@ -4,9 +4,13 @@ LMDB holds a copy of each page that a transaction changes, and in a large store 
 of its own. One transaction for a whole memtable would take 250 MB of memory, as much more of the
 disk, and a flush behind which the log would wait. A crash between two transactions does no harm:
 the mark moves last, so the log is replayed over whatever part LMDB has.
+
+Pauses between the transactions leave disk and interpreter to the log, unless writers are close to
+waiting for the checkpoint.
 """
 
 import threading
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -15,8 +19,14 @@ from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
 from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
 from dynamo.storage.engine import Table
 
-_STEP_KEYS_MAX: Final = 1024
-_STEP_BYTES_MAX: Final = 2**22
+_STEP_KEYS_MAX: Final = 256
+_STEP_BYTES_MAX: Final = 2**19
+
+_PAUSE_STEPS: Final = 2.0
+"""A pause lasts so many times as long as the transaction before it."""
+
+_LEAD_MIN: Final = 0.25
+"""There are no pauses while the checkpoint is less than this share ahead of what writers need."""
 
 
 class Checkpoint:
@@ -25,6 +35,7 @@ class Checkpoint:
     def __init__(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
         """Start. The memtable must not change any more."""
         self._share = 0.0
+        self._needed_share = -1.0
         self._has_ended = False
         self._error: Exception | None = None
         self._progress = threading.Condition()
@@ -39,10 +50,16 @@ class Checkpoint:
             Exception: what ended it, as of `LmdbStore.write`.
         """
         with self._progress:
+            self._needed_share = share
+            if self._is_urgent():
+                self._progress.notify_all()
             self._progress.wait_for(lambda: self._has_ended or self._share > share)
             if self._error is not None:
                 raise self._error
             return self._has_ended
+
+    def _is_urgent(self) -> bool:
+        return self._share - self._needed_share < _LEAD_MIN
 
     def _run(self, store: LmdbStore, memtable: Memtable, mark: LogMark) -> None:
         failure = None
@@ -50,11 +67,14 @@ class Checkpoint:
         try:
             for table in Table:
                 for rows in _steps(memtable.rows(table)):
+                    began_s = time.monotonic()
                     store.write({table: rows})
+                    pause_s = _PAUSE_STEPS * (time.monotonic() - began_s)
                     keys += len(rows)
                     with self._progress:
                         self._share = keys / memtable.keys
                         self._progress.notify()
+                        self._progress.wait_for(self._is_urgent, pause_s)
             store.write({}, mark)
         except Exception as error:  # whatever it is, the writer must hear of it
             failure = error
