@@ -29,7 +29,7 @@ FRESH_SEED = int(
     os.environ.get("DYNAMO_SEED", datetime.datetime.now(datetime.UTC).timestamp() // 60)
 )
 SECONDS = int(os.environ.get("DYNAMO_SCHEMATHESIS_S", "25"))
-"""Of one run of one seed; there are four."""
+"""Of the run with the first seed. The two with the fresh one take half of it each."""
 
 OVERDUE_S = 60.0
 """How much longer than that it may take until it has ended by itself."""
@@ -54,11 +54,13 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
         yield made
 
 
-async def _run(node: NodeProcess, directory: Path, *, seed: int, phases: str) -> Counter[int]:
-    """One run of schemathesis against a node; how often each status came."""
+async def _run(
+    node: NodeProcess, directory: Path, seed: int, phases: str, seconds: int, which: str
+):
+    """One run of schemathesis against a node; returns the answers."""
     har = directory / f"{seed}.har"
     options = [
-        *("--seed", str(seed), "--phases", phases, "--max-time", str(SECONDS)),
+        *("--seed", str(seed), "--phases", phases, "--max-time", str(seconds), which),
         *("--report", "har", "--report-har-path", str(har), "--no-color"),
         f"{node.url}/openapi.json",
     ]
@@ -83,8 +85,7 @@ async def _run(node: NodeProcess, directory: Path, *, seed: int, phases: str) ->
         f"to replay: DYNAMO_SEED={seed} pytest tests/conformance/test_schemathesis.py"
     )
     entries = json.loads(har.read_text())["log"]["entries"]
-    assert any(_has_receipt(entry["response"]["headers"]) for entry in entries)
-    return Counter(entry["response"]["status"] for entry in entries)
+    return [entry["response"] for entry in entries]
 
 
 def _has_receipt(headers: list[dict[str, str]]) -> bool:
@@ -92,8 +93,13 @@ def _has_receipt(headers: list[dict[str, str]]) -> bool:
 
 
 async def _try_all(node: NodeProcess, directory: Path) -> Counter[int]:
-    answers = await _run(node, directory, seed=SEED, phases=EVERYTHING)
-    return answers + await _run(node, directory, seed=FRESH_SEED, phases=DRAWN)
+    """How often each status came. Reports have their own run, or they take all the time."""
+    data, reports = "--exclude-tag=Operators", "--include-tag=Operators"
+    answers = await _run(node, directory, SEED, EVERYTHING, SECONDS, data)
+    answers += await _run(node, directory, FRESH_SEED, DRAWN, SECONDS // 2, data)
+    assert any(_has_receipt(answer["headers"]) for answer in answers)
+    answers += await _run(node, directory, FRESH_SEED, EVERYTHING, SECONDS // 2, reports)
+    return Counter(answer["status"] for answer in answers)
 
 
 async def test_a_healthy_cluster_answers_as_described(
