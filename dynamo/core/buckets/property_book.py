@@ -127,9 +127,9 @@ class PropertyBook:
             assert start is not None, "an active type is known"
             now[type_prefix(name)] = properties.n_val
             initial[type_prefix(name)] = cast(int, start.everything["n_val"])
-        for bucket, properties in self._buckets.items():
-            if properties.n_val != self._types[bucket.bucket_type].n_val:
-                now[encode_bucket(bucket)] = properties.n_val
+        for (bucket_type, name), properties in self._buckets.items():
+            if properties.n_val != self._types[bucket_type].n_val:
+                now[encode_bucket(Bucket(bucket_type, name))] = properties.n_val
         return NVals(now, initial)
 
     def types(self) -> dict[bytes, bool]:

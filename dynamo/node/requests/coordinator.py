@@ -138,7 +138,8 @@ class Coordinator:
             stats.get_latency.add(took_s)
             self._pacer.observe(took_s)
             if (failure or took_s >= SLOW_S) and self.on_notable:
-                self._report(notable(key, "get", took_s, failure, read.account if read else None))
+                account = None if read is None else read.account
+                self._report(notable(key, "get", took_s, failure, account))
         if report is not None:
             report.primaries = read.primaries()
         stats.answered(state)

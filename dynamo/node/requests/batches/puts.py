@@ -6,6 +6,7 @@ framed, checked, timed and answered one by one.
 
 import asyncio
 import logging
+from collections.abc import Sized
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
@@ -93,7 +94,8 @@ class PutBatches:
 
 def _each(failed: PutsFailed, count: int) -> list[Reply | DynamoError]:
     """The reply to each write of a batch."""
-    if len({*map(len, failed)}) != 1 or not all(0 <= at < count for at in failed.positions):
+    columns: tuple[Sized, ...] = failed
+    if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in failed.positions):
         return [PeerLost("the answer to a batch of writes makes no sense")] * count
     replies: list[Reply | DynamoError] = [DONE] * count
     for position, code, text, definite in zip(*failed, strict=True):
