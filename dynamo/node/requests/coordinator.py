@@ -28,7 +28,7 @@ from dynamo.node.requests.client_write import ClientWrite, received
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.forwarding import Written
 from dynamo.node.requests.hedging.hedged_reads import HedgedRead, Hedging
-from dynamo.node.requests.notable import SLOW_S, Kind, Notable, notable, sample_gaps
+from dynamo.node.requests.notable import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
 from dynamo.node.requests.reads import Read, ReadReport
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.tracing import Trace
@@ -43,7 +43,7 @@ class Coordinator:
     """Coordinates the requests that clients send to this node, and writes that peers forward.
 
     Attributes:
-        on_notable: called with each request that failed or was slow. Must not raise.
+        on_notable: called with requests that failed or were slow, within a quota. Must not raise.
         on_sample: called with a sample of all requests. Must not raise.
     """
 
@@ -75,6 +75,7 @@ class Coordinator:
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
+        self._quota = Quota(env.loop.time)
         self.on_notable: list[Callable[[Notable], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
@@ -137,7 +138,7 @@ class Coordinator:
             took_s = self._stopwatch_s() - began_s
             stats.get_latency.add(took_s)
             self._pacer.observe(took_s)
-            if (failure or took_s >= SLOW_S) and self.on_notable:
+            if (failure or took_s >= SLOW_S) and self._quota.allows(failure):
                 account = None if read is None else read.account
                 self._report(notable(key, "get", took_s, failure, account))
         if report is not None:
@@ -210,7 +211,7 @@ class Coordinator:
             if trace is None:  # otherwise the time includes the wait for the receipt
                 stats.put_latency.add(took_s)
                 self._pacer.observe(took_s)
-            if (failure or took_s >= SLOW_S) and self.on_notable:
+            if (failure or took_s >= SLOW_S) and self._quota.allows(failure):
                 self._report(notable(key, kind, took_s, failure, put.account))
             del failure  # its traceback holds this frame, and with it the value
 
@@ -271,7 +272,7 @@ class Coordinator:
             raise
         finally:
             took_s = self._stopwatch_s() - began_s
-            if (failure or took_s >= SLOW_S) and put.account and self.on_notable:
+            if (failure or took_s >= SLOW_S) and put.account and self._quota.allows(failure):
                 kind: Kind = "delete" if decode_value(put.value).deleted else "put"
                 self._report(notable(decode_key(put.key), kind, took_s, failure, put.account, by))
             del failure

@@ -12,6 +12,9 @@ from dynamo.errors import DynamoError
 
 SLOW_S = 0.05
 
+NOTABLE_PER_S_MAX = 20
+"""Of slow requests and of failed ones. Under overload all are slow, and receipts add to it."""
+
 SAMPLE_EVERY = 16
 """One in so many requests is sampled, on average."""
 
@@ -36,6 +39,22 @@ class Notable(NamedTuple):
     duration_s: float
     error: DynamoError | None
     receipt: Receipt
+
+
+class Quota:
+    """Lets the first `NOTABLE_PER_S_MAX` slow and failed requests of each second be told."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self._clock_s = clock_s
+        self._second = 0
+        self._told = [0, 0]
+
+    def allows(self, error: DynamoError | None) -> bool:
+        """Count a request that ended so. Returns whether it may be told."""
+        if (second := int(self._clock_s())) != self._second:
+            self._second, self._told = second, [0, 0]
+        self._told[error is None] += 1
+        return self._told[error is None] <= NOTABLE_PER_S_MAX
 
 
 def notable(
