@@ -7,11 +7,13 @@ hides what shows only where something is missing (Groce et al., "Swarm Testing",
 What a seed draws is in `plans`, what then happens and is judged in `trial`.
 
     python -m tests.simulation.swarm --seconds 60 [--first-seed N]     fresh seeds, and figures
+    python -m tests.simulation.swarm --seeds 2000 [--first-seed N]     the same, by number
     python -m tests.simulation.swarm --seed N                          digest of the trace of one
     python -m tests.simulation.swarm --seed N --trace                  all of it, bytes included
 """
 
 import argparse
+import math
 import sys
 import time
 from collections import Counter
@@ -42,10 +44,10 @@ class Campaign:
     seen: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
 
-    def run(self, cpu_s: float, *, trace: bool) -> None:
-        """Run seeds until that much CPU time is spent, or ten of them have failed."""
+    def run(self, cpu_s: float, *, trace: bool, seeds_max: float = math.inf) -> None:
+        """Run so many seeds, unless that much CPU time is spent before or ten of them have failed."""
         begun_s = time.process_time()
-        while self.cpu_s < cpu_s and len(self.failures) < 10:
+        while self.cpu_s < cpu_s and self.seeds < seeds_max and len(self.failures) < 10:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
@@ -80,6 +82,7 @@ def main() -> None:
     """The program."""
     parser = argparse.ArgumentParser(description="Run seeds of the swarm.")
     parser.add_argument("--seconds", type=float, default=60.0, help="of CPU time to spend")
+    parser.add_argument("--seeds", type=int, help="run so many, however long they take")
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
@@ -89,7 +92,8 @@ def main() -> None:
         sys.stdout.write((result.trace if asked.trace else result.digest) + "\n")
         return
     campaign = Campaign(first_seed=asked.first_seed)
-    campaign.run(asked.seconds, trace=asked.trace)
+    cpu_s = math.inf if asked.seeds else asked.seconds
+    campaign.run(cpu_s, trace=asked.trace, seeds_max=asked.seeds or math.inf)
     for failure in campaign.failures:
         sys.stdout.write(f"{failure}\n\n")
     for name, count in sorted(campaign.seen.items()):

@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.plans import draw
-from tests.simulation.reshaping import DEATHS
+from tests.simulation.reshaping import CHANGES, DEATHS
 from tests.simulation.swarm import Campaign
 from tests.simulation.trial import run
 
@@ -101,3 +101,10 @@ def test_data_is_lost_only_on_the_one_machine_that_may_lose_it() -> None:
         assert plan.has_losses == bool(
             {*LOSSES, *DEATHS} & {*plan.troubles.kinds, *plan.reshapes.kinds}
         )
+
+
+def test_seeds_draw_every_change_of_the_members() -> None:
+    assert {kind for seed in range(100) for kind in draw(seed).reshapes.kinds} == {
+        *CHANGES,
+        *DEATHS,
+    }
