@@ -21,7 +21,7 @@ from dynamo.rpc.messages import MISSING, Failed, Held, ReadStates, ReplicaGet, R
 from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
-PAGE_BYTES_MAX: Final = 128 * 1024
+PAGE_BYTES_MAX: Final = 64 * 1024
 """To merge a page takes the event loop about 1 ms. It counts as one unit of the pacer."""
 
 PAUSE_S_MAX: Final = 10.0

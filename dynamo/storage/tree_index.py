@@ -106,6 +106,16 @@ class TreeIndex:
         """
         return self._engine.get(_TABLE, self.place(key)) is not None
 
+    def digest(self, key: bytes) -> int | None:
+        """The digest in the durable entry of a key; None if there is no readable one.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        place = self.place(key)
+        record = self._engine.get(_TABLE, place)
+        return None if record is None else _entry(place, record).digest
+
     def is_right(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key is that of this state.
 

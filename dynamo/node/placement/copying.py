@@ -27,7 +27,6 @@ from dynamo.node.placement.inventory import PAGE_KEYS_MAX, root_of
 from dynamo.node.pulling import Pulling
 from dynamo.rpc.messages import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.tree_index import state_digest
 from dynamo.storage.trees import Trees
 
 log = logging.getLogger(__name__)
@@ -188,7 +187,7 @@ class Copying(Part):
         return page
 
     def _lacks(self, key: bytes, digest: int) -> bool:
-        if state_digest(key, self._objects.get(key)) == digest:
+        if self._trees.index.digest(key) == digest and not self._objects.is_lost(key):
             return False
         primaries = self._view.primaries(key)
         return self._view.me in primaries or not primaries

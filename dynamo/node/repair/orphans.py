@@ -26,6 +26,9 @@ log = logging.getLogger(__name__)
 
 CHECK_S = 2.0
 
+PAGE_BYTES_MAX = 2**19
+"""A page ends after so many bytes, which this node and each primary read without a pause."""
+
 
 class Orphans(Part):
     """Drops the orphans of this node."""
@@ -91,10 +94,8 @@ class Orphans(Part):
             if not self._view.reachable.issuperset(primaries):
                 return
             stage = self._view.ring.changed(partition)
-            entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX)
-            await self._pacer.admit(len(entries) / PAGE_KEYS_MAX)
-            keys = [key for _, key, _ in entries if key and self._view.primaries(key) == primaries]
-            confirmed = {key: self._digest(key) for key in keys}
+            confirmed, after = await self._page(partition, after, primaries)
+            more = bool(after)
             for node in primaries:
                 confirmed = await self._confirmed_by(node, confirmed)
             if self._view.ring.changed(partition) != stage:
@@ -106,7 +107,22 @@ class Orphans(Part):
                     is_dropped = self._objects.forget(key, state, lambda _error: None)
                     self._counters.orphans_handed_over += is_dropped
             await committed(self._trees.barrier)
-            after = entries[-1].place if entries else after
+
+    async def _page(
+        self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
+    ) -> tuple[dict[bytes, int], bytes]:
+        """The digests of the next keys that have these primaries, and where more follow, if any."""
+        entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX)
+        digests, size_bytes = {}, 0
+        for place, key, _ in entries:
+            after = place
+            if key and self._view.primaries(key) == primaries and (state := self._objects.get(key)):
+                digests[key] = state_digest(key, state)
+                if (size_bytes := size_bytes + len(state)) > PAGE_BYTES_MAX:
+                    more = True
+                    break
+        await self._pacer.admit(max(len(entries) / PAGE_KEYS_MAX, size_bytes / PAGE_BYTES_MAX))
+        return digests, after if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Those of some keys that a primary has, after it was sent the ones that differ."""
