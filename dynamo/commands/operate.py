@@ -48,7 +48,7 @@ PARTITIONS_SHOWN_MAX = 10
 
 
 async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exit:
-    """Print the verdict, the members, who can reach each, and how full its room for hints is.
+    """Print the members, who can reach each, how full its room for hints is, and the verdict.
 
     Raises:
         DynamoError: none of `urls` answers.
@@ -82,7 +82,6 @@ async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exi
             {"cluster": seen.cluster, "verdict": msgspec.to_builtins(verdict), "members": members}
         )
         return Exit.DONE
-    _print_verdict(verdict, console)
     console.print(f"cluster {seen.cluster}, {len(present)} nodes, {len(reports)} answer")
     table = table_of("node", "state", "others say", "HTTP", "peers", "tokens", "zone", "hints")
     for member, up, asked, room in rows:
@@ -94,6 +93,7 @@ async def status(urls: Sequence[str], console: Console, *, as_json: bool) -> Exi
         if addresses:
             said = f"{node} runs twice, at {' and '.join(addresses)}: stop one of the two"
             console.print(f"{said}, and give it a node_id of its own")
+    _print_verdict(verdict, console)
     return Exit.DONE
 
 
@@ -108,7 +108,7 @@ async def _verdict(urls: Sequence[str]) -> Verdict | None:
 
 def _print_verdict(verdict: Verdict | None, console: Console) -> None:
     if verdict is None:
-        console.print("The asked node cannot tell yet whether data is safe.\n")
+        console.print("\nThe asked node cannot tell yet whether data is safe.")
         return
     lines = [f"{verdict.meaning}. {verdict.sentence}"]
     if verdict.tone is not Tone.OK:
@@ -118,7 +118,7 @@ def _print_verdict(verdict: Verdict | None, console: Console) -> None:
             f"  What to do: {verdict.to_do}",
         ]
     lines += [f"  Also: {finding.sentence}" for finding in verdict.also]
-    console.print(*lines, "", sep="\n", markup=False, soft_wrap=True)
+    console.print("", *lines, sep="\n", markup=False, soft_wrap=True)
 
 
 async def _ask_node(url: str, ask: Callable[[Client], Awaitable[_T]]) -> _T | None:

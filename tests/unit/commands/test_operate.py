@@ -114,7 +114,8 @@ async def test_status_counts_what_the_others_say(node: FakeNode, console: Consol
             me = "n1" if fake is node else "n2"
             fake.reports("/admin/members", {"node": me, "cluster": "c", "members": members})
         assert await status([node.url], console, as_json=False) is Exit.DONE
-    first, _, *rows = printed(console)
+    first, _, *rows, verdict = filter(None, printed(console))
+    assert "cannot" in verdict
     assert " ".join(first) == "cluster c, 3 nodes, 2 answer"
     assert [row[:6] for row in rows] == [
         ["n1", "member", "up:", "1", "of", "1"],
@@ -143,7 +144,7 @@ async def test_status_tells_how_full_the_room_for_hints_is_and_what_was_refused(
     room = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
     node.reports("/stats", {"node_gets": 1, **room})
     await status([node.url], console, as_json=False)
-    first, second = (" ".join(words) for words in printed(console)[-2:])
+    first, second = (" ".join(words) for words in printed(console)[:-2][-2:])
     assert "99 %" in first
     assert "141" in first
     assert "%" not in second
@@ -158,7 +159,7 @@ async def test_status_names_a_node_that_runs_twice_and_where(
     twice = member("n1", node.address) | {"duplicate": "twin:9098"}
     node.reports("/admin/members", {"node": "n1", "cluster": "c", "members": [twice]})
     await status([node.url], console, as_json=False)
-    said = " ".join(printed(console)[-1])
+    said = " ".join(printed(console)[:-2][-1])
     assert "n1" in said
     assert "h:9098 and twin:9098" in said
     await status([node.url], console, as_json=True)
