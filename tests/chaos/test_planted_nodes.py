@@ -99,6 +99,16 @@ class Nodes:
         if seen_by:
             await self.until_up(seen_by, name, is_up=False)
 
+    async def until_placed(self, n: int) -> None:
+        """Wait until the keys of the bucket have moved to a lower number of replicas."""
+        async with self.client("n1") as client:
+
+            async def has_moved() -> bool:
+                return len((await client.bucket("b").locate("k"))["primaries"]) == n
+
+            await shows(has_moved, f"keys have {n} replicas")
+        await self._cluster.settled()
+
     async def until_up(self, at: str, name: str, *, is_up: bool = True) -> None:
         async def said() -> bool:
             return ((await self.member(at, name))[1] == "up") is is_up
@@ -149,6 +159,7 @@ async def loses_a_hint_with_the_process(nodes: Nodes) -> bool:
 async def meets_a_strict_quorum_with_a_stand_in(nodes: Nodes) -> bool:
     async with nodes.client("n1") as client:
         await client.bucket("b").set_properties({"n_val": 2})
+        await nodes.until_placed(2)
         located = [(key, await client.bucket("b").locate(key)) for key in map(str, range(20))]
     key = next(key for key, report in located if "'n3'" in str(report["primaries"]))
     await nodes.kill("n3", seen_by="n1")
@@ -344,6 +355,7 @@ async def piles_up_overwrites(nodes: Nodes) -> bool:
     async with nodes.client("n1") as client:
         bucket = client.bucket("b")
         await bucket.set_properties({"n_val": 1, "allow_mult": False})
+        await nodes.until_placed(1)
         located = [(key, await bucket.locate(key)) for key in map(str, range(20))]
         key = next(key for key, report in located if "'n2'" in str(report["primaries"]))
         await nodes.kill("n2", seen_by="n1")

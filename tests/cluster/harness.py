@@ -7,6 +7,7 @@ import re
 import signal
 import socket
 import sys
+import tarfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -119,3 +120,10 @@ async def dynamo(*arguments: object, through: Sequence[str] = ()) -> AsyncIterat
             with suppress(ProcessLookupError):
                 os.kill(process.pid, signal.SIGKILL)
         await process.communicate()
+
+
+def unpack(sample, directory):
+    """Unpack an archive. Python has filters from 3.11.4 on, and later wants one."""
+    with tarfile.open(sample) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(directory)

@@ -5,7 +5,6 @@ away when the last key was written and `k9` was deleted.
 """
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
-from tests.cluster.harness import free_base_port
+from tests.cluster.harness import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
@@ -21,8 +20,7 @@ SAMPLE = Path(__file__).with_name("format-2.tar.xz")
 
 
 async def test_a_cluster_goes_on_from_data_of_format_2(tmp_path: Path) -> None:
-    with tarfile.open(SAMPLE) as sample:
-        sample.extractall(tmp_path, filter="data")
+    unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     for _ in range(2):  # the second time it is of today's format
         async with (

@@ -6,7 +6,6 @@ n3 had stopped, `k4` was deleted, `k5` to `k29`, a long key and a value of 5.6 M
 """
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
-from tests.cluster.harness import free_base_port
+from tests.cluster.harness import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
@@ -30,8 +29,7 @@ VALUES = {
 
 
 async def test_hints_of_format_3_are_delivered(tmp_path):
-    with tarfile.open(SAMPLE) as sample:
-        sample.extractall(tmp_path, filter="data")
+    unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     async with LocalCluster(data, base_port=free_base_port(3)) as cluster:
         delivered = 0

@@ -14,7 +14,6 @@
 
 import asyncio
 import json
-import tarfile
 from functools import partial
 from pathlib import Path
 
@@ -24,7 +23,7 @@ from dynamo.client.client import Client
 from dynamo.client.reports import Located, checked, members_of
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
-from tests.cluster.harness import eventually, free_base_port
+from tests.cluster.harness import eventually, free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
@@ -74,8 +73,7 @@ async def is_equal(client):
 
 
 async def test_data_of_format_4_is_all_there_and_stays_where_it_is(tmp_path):
-    with tarfile.open(SAMPLE) as sample:
-        sample.extractall(tmp_path, filter="data")
+    unpack(SAMPLE, tmp_path)
     primaries = json.loads((tmp_path / "primaries.json").read_bytes())
     data = tmp_path / "data"
     async with LocalCluster(data, base_port=free_base_port(4)) as cluster:

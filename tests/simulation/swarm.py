@@ -45,7 +45,7 @@ class Campaign:
     failures: list[str] = field(default_factory=list)
 
     def run(self, cpu_s: float, *, trace: bool, seeds_max: float = math.inf) -> None:
-        """Run so many seeds, unless that much CPU time is spent before or ten of them have failed."""
+        """Run so many seeds, until that much CPU time is spent or ten of them have failed."""
         begun_s = time.process_time()
         while self.cpu_s < cpu_s and self.seeds < seeds_max and len(self.failures) < 10:
             seed = self.first_seed + self.seeds

@@ -13,6 +13,7 @@ from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.disk.log import checkpoint
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import Delete, Put, Table
 from tests.cluster.harness import eventually
@@ -30,7 +31,7 @@ def store(tmp_path):
 
 @pytest.fixture
 def steps(monkeypatch):
-    """A semaphore: each transaction of a checkpoint waits for it."""
+    """A semaphore: each transaction of a checkpoint, of 1,024 keys, waits for it."""
     allowed, write = threading.Semaphore(0), LmdbStore.write
 
     def held_back(*given):
@@ -39,6 +40,7 @@ def steps(monkeypatch):
         write(*given)
 
     monkeypatch.setattr(LmdbStore, "write", held_back)
+    monkeypatch.setattr(checkpoint, "_STEP_KEYS_MAX", 1024)
     return allowed
 
 
