@@ -15,8 +15,8 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, ProtocolError, StorageError
 from dynamo.node.calls import Send
 from dynamo.node.pacing import Pacer
-from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.rpc.failures import to_error
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.messages import MISSING, Failed, Held, ReadStates, ReplicaGet, Reply, StatesHeld
 from dynamo.storage.objects import ObjectStore
 
@@ -51,7 +51,16 @@ class Pulling(Part):
         self._call_timeout_s = call_timeout_s
 
     def handlers(self) -> Handlers:
-        return {ReadStates: answered_by(self._states)}
+        return {ReadStates: self._on_read}
+
+    def _on_read(self, request: ReadStates, asked: Asked) -> None:
+        def respond() -> None:
+            try:
+                asked.respond(self._states(request))
+            except DynamoError as error:
+                asked.respond(to_failed(error))
+
+        self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
 
     def _states(self, request: ReadStates) -> StatesHeld:
         states: list[bytes] = []

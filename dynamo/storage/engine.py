@@ -125,6 +125,15 @@ class Engine(Protocol):
         """
         ...
 
+    def prefetch(
+        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
+    ) -> None:
+        """Have the values of some keys read from the disk, so that `get` will not stop the loop.
+
+        It ends after `bytes_max`, or at an error. `on_done` is called then, perhaps at once.
+        """
+        ...
+
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         """Store `batch` atomically and durably, then call `on_commit`.
 

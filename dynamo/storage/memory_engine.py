@@ -175,6 +175,11 @@ class MemoryEngine:
     def count(self, table: Table) -> int:
         return self._disk.count(table)
 
+    def prefetch(
+        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
+    ) -> None:
+        on_done()
+
     def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
         self._queue.add(batch, on_commit)

@@ -82,6 +82,10 @@ class ObjectReader:
             self._lose(place)
             return None
 
+    def prefetch(self, keys: Iterable[bytes], bytes_max: int, on_done: Callable[[], None]) -> None:
+        """Prepare `get` for keys that are probably not in memory (`Engine.prefetch`)."""
+        self._engine.prefetch(Table.OBJECTS, [*map(self._place, keys)], bytes_max, on_done)
+
     def is_lost(self, key: bytes) -> bool:
         """Whether the record of a key was found lost, and not replaced since."""
         return bool(self._lost) and self._is_lost(self._place(key))

@@ -26,8 +26,8 @@ log = logging.getLogger(__name__)
 
 CHECK_S = 2.0
 
-PAGE_BYTES_MAX = 2**19
-"""A page ends after so many bytes, which this node and each primary read without a pause."""
+PAGE_BYTES_MAX = 2**18
+"""A page ends after so many bytes, which are read without a pause."""
 
 
 class Orphans(Part):
@@ -113,6 +113,9 @@ class Orphans(Part):
     ) -> tuple[dict[bytes, int], bytes]:
         """The digests of the next keys that have these primaries, and where more follow, if any."""
         entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX)
+        fetched = asyncio.Event()
+        self._objects.prefetch([key for _, key, _ in entries if key], PAGE_BYTES_MAX, fetched.set)
+        await fetched.wait()
         digests, size_bytes = {}, 0
         for place, key, _ in entries:
             after = place
@@ -149,4 +152,4 @@ class Orphans(Part):
         return state is not None
 
     def _digest(self, key: bytes) -> int:
-        return state_digest(key, self._objects.get(key))
+        return 0 if self._objects.is_lost(key) else self._trees.index.digest(key) or 0

@@ -10,6 +10,8 @@ import asyncio
 import queue
 import sys
 import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Literal
@@ -22,7 +24,7 @@ from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
-from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size
+from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size, Table
 
 Durability = Literal["fsync", "os"]
 """When a batch counts as durable: once it is on the disk, or once the operating system has it.
@@ -43,6 +45,8 @@ _GROUP_BYTES_MAX: Final = 2**22
 """A flush of this much takes some milliseconds, so a larger group would save nothing."""
 
 _LOG_LIMITS: Final = LogLimits()
+
+_PREFETCHES_MAX = 64
 
 
 class LmdbEngine:
@@ -98,10 +102,27 @@ class LmdbEngine:
         self._groups: queue.SimpleQueue[list[Commit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
+        self._reader = ThreadPoolExecutor(1, "prefetch")
+        self._prefetches = 0
 
     @property
     def failure(self) -> StorageError | None:
         return self._store.failure
+
+    def prefetch(
+        self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
+    ) -> None:
+        if self._is_closing or self._prefetches >= _PREFETCHES_MAX:
+            on_done()
+            return
+
+        def ended(_: object) -> None:
+            self._prefetches -= 1
+            on_done()
+
+        self._prefetches += 1
+        reading = self._loop.run_in_executor(self._reader, self._lmdb.touch, table, keys, bytes_max)
+        reading.add_done_callback(ended)
 
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
@@ -133,6 +154,7 @@ class LmdbEngine:
             self._groups.put(None)
         await asyncio.shield(self._closed)
         self._writer.join()
+        self._reader.shutdown(cancel_futures=True)
         self._lmdb.close()
 
     def _start_group(self) -> None:

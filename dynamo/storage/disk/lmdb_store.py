@@ -5,8 +5,8 @@ reusing pages that are freed later. Beside the tables the store keeps the mark o
 """
 
 import errno
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -118,6 +118,13 @@ class LmdbStore:
                 reading.abort()
         except lmdb.Error as error:
             raise _unreadable(table, error) from error
+
+    def touch(self, table: Table, keys: Iterable[bytes], bytes_max: int) -> None:
+        """Bring values into the system's cache. Other threads run while the disk is read."""
+        with suppress(lmdb.Error), self._env.begin(self._tables[table], buffers=True) as reading:
+            for key in keys:
+                if (bytes_max := bytes_max - len(reading.get(key) or b"")) < 0:
+                    return
 
     @contextmanager
     def rows(

@@ -46,6 +46,15 @@ async def test_a_committed_batch_is_read_back_from_its_tables(engine):
     assert engine.get(META, b"k") is None
 
 
+async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name(engine):
+    await committed(engine, Put(OBJECTS, b"k", b"1"))
+    ends = [asyncio.Event() for _ in range(200)]
+    for end in ends:
+        engine.prefetch(OBJECTS, [b"k", b"missing", b"", bytes(600)], 100, end.set)
+    await asyncio.wait_for(asyncio.gather(*(end.wait() for end in ends)), 30)
+    assert engine.get(OBJECTS, b"k") == b"1"
+
+
 async def test_operations_of_a_batch_are_done_in_order(engine):
     await committed(
         engine,
