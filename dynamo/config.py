@@ -302,7 +302,7 @@ class NodeConfig:
     siblings_max: _Count = 100
     siblings_bytes_max: _StateBytes = 60 * 2**20
     requests_in_flight_max: _Count = 4096
-    queue_s_max: _Seconds = 0.5
+    queue_s_max: _Seconds = 0.35
     hinted_handoff: _Switch = True
     handoff_interval_s: _Seconds = 2.0
     hints_bytes_max: _Bytes = 2**30

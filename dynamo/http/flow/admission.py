@@ -6,9 +6,9 @@ is refused at once. Three situations look like overload and are not:
 
 * Requests wait for something else: a replica that died, a long listing, a slow disk. The node can
   take more, so requests are refused only while the event loop runs late.
-* A burst. It is over soon, and a refused client would only send its request again. So requests are
-  refused only after an overload of `BURST_QUEUES` times `queue_s_max`, or if they would wait that
-  long: the queue of a steep overload would otherwise make all answers late for seconds.
+* A burst. It is over soon, and a refused client would only send its request again. So up to
+  `BURST_MIN` requests are admitted until an overload has lasted `BURST_QUEUES` times `queue_s_max`.
+  The longer queue of a steep overload would make all answers late for seconds.
 * Few requests on a machine that other programs keep busy. How many requests are completed shows the
   node's capacity only during an overload; at other times it shows the demand.
 """
@@ -115,7 +115,7 @@ class Admission:
         if self._overloaded_s > self._burst_s_max:
             self.limit = self._in_time
         elif is_late:
-            self.limit = min(self.in_flight_max, max(BURST_MIN, BURST_QUEUES * self._in_time))
+            self.limit = min(self.in_flight_max, max(BURST_MIN, self._in_time))
         else:
             self.limit = self.in_flight_max
 
