@@ -61,7 +61,7 @@ from dynamo.node.requests.version_generator import VersionGenerator
 from dynamo.node.requests.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
 from dynamo.node.stores import Stores
-from dynamo.node.tasks import Tasks
+from dynamo.node.tasks import Tasks, woken
 from dynamo.node.transfer import Transfer
 from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX
@@ -492,7 +492,10 @@ class Node:
         Raises:
             StartupError: it cannot join.
         """
-        await self._joined.wait()
+        while not self._joined.is_set():
+            if self._engine.failure is not None:  # it would wait for ever to store the placement
+                raise StartupError(f"{self.view.me} stops: {self._engine.failure}")
+            await woken(self._joined, CHECK_S)
         if self._join_failure is not None:
             raise StartupError(
                 f"{self.view.me} cannot join the cluster: {self._join_failure}"

@@ -16,6 +16,7 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Written
 from dynamo.rpc.messages import GossipExchange, GossipFacts
+from dynamo.storage.memory_engine import Fault
 from tests.simulation.asking import get, key_of, put, seen_in
 from tests.simulation.copies import hints
 from tests.simulation.links import Cut
@@ -401,5 +402,16 @@ def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
         assert not world.node("n2").serving
         del engine.commit
         await world.all_well()
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
+    async def scenario(world):
+        await world.start_all()
+        machine = world.machines[world.add_machine()]
+        await world.start(machine.name)
+        machine.engine.fail_next_commit(Fault.FLUSH)
+        await until(lambda: machine.gave_up is not None, within_s=5)
 
     in_world(1, Options(nodes=3), scenario)
