@@ -60,7 +60,11 @@ class OpenLoop:
 
     def next(self, now_s: float) -> float | None:
         due_s = self._start_s + self._given / self._rate
-        if due_s > now_s + TICK_S or max(due_s, now_s) >= self._end_s:
+        if (
+            due_s > now_s + TICK_S
+            or due_s >= self._end_s
+            or not self._start_s <= now_s < self._end_s
+        ):
             return None
         self._given += 1
         return min(due_s, now_s)

@@ -26,6 +26,12 @@ def test_an_open_loop_is_due_at_fixed_instants() -> None:
     assert pace.next(100.1) == 100.1
 
 
+def test_no_request_goes_before_the_start() -> None:
+    pace = OpenLoop(rate=10.0, start_s=100.0, end_s=101.0)
+    assert pace.next(100.0 - TICK_S / 2) is None
+    assert pace.next(100.0) == 100.0
+
+
 def test_a_request_that_is_late_counts_from_when_it_was_due() -> None:
     pace = OpenLoop(rate=10.0, start_s=100.0, end_s=101.0)
     assert [pace.next(100.25) for _ in range(4)] == [100.0, 100.1, 100.2, None]
