@@ -212,8 +212,10 @@ class Scan:
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
-        slots = [slot for slot in coverage.slots(self._preference) if slot.node not in self._tried]
-        while missing := self._missing():
+        slots = coverage.slots(self._preference)
+        filled = {slot.stands_in_for or slot.node for slot in slots}
+        slots = [slot for slot in slots if slot.node not in self._tried]
+        while missing := self._missing(filled):
             if not slots:
                 raise self._unmet("R", *missing)
             self._add(slots.pop(0))
@@ -221,14 +223,19 @@ class Scan:
         if primaries < coverage.quorum.pr:
             raise self._unmet("PR", coverage.quorum.pr, primaries)
 
-    def _missing(self) -> tuple[int, int] | None:
-        """How many replicas are needed and scan, in a set where these are too few."""
+    def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
+        """How many replicas are needed and scan, in a set where these are too few.
+
+        A sloppy quorum needs at most the `filled` places of a set (`core/joint_quorum.py`).
+        """
         coverage = self.coverage
         places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]
         if len(places) < coverage.needed:
             return coverage.needed, len(places)
         for nodes in self._preference.sets:
             needed = share_of(coverage.needed, len(nodes), coverage.quorum.n)
+            if coverage.quorum.sloppy and not coverage.quorum.pr:
+                needed = min(needed, len(nodes & filled))
             got = sum(place in nodes for place in places)
             if got < needed:
                 return needed, got

@@ -335,3 +335,20 @@ async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(mon
     of_all.send = send
     assert await told(scan) == (sorted(NAMES), [])
     assert {node for node, _ in others.asked} == {N1, N2, N4, N5}
+
+
+@pytest.mark.parametrize("reachable", [(N1, N2), (N2, N3), (N3, N4), (N4, N5)])
+async def test_any_two_nodes_scan_a_moving_partition_only_for_a_sloppy_quorum(reachable):
+    of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
+    of_all.view.reachable = set(reachable)
+    with pytest.raises(QuorumError):
+        await told(Scan(0, of_all))
+    of_all.quorum = ReadQuorum(n=3, r=2)
+    assert await told(Scan(0, of_all)) == (sorted(NAMES), [])
+
+
+async def test_a_sloppy_scan_needs_a_quorum_of_each_set_that_it_can_reach():
+    of_all = while_moving(Others({}, {N2: 0, N3: 0}))
+    of_all.quorum = ReadQuorum(n=3, r=2)
+    with pytest.raises(QuorumError):
+        await told(Scan(0, of_all))
