@@ -219,9 +219,17 @@ class Scan:
             if not slots:
                 raise self._unmet("R", *missing)
             self._add(slots.pop(0))
-        primaries = sum(replica.slot.stands_in_for is None for replica in self._replicas)
-        if primaries < coverage.quorum.pr:
-            raise self._unmet("PR", coverage.quorum.pr, primaries)
+        self._check_primaries()
+
+    def _check_primaries(self) -> None:
+        quorum = self.coverage.quorum
+        primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
+        if len(primaries) < quorum.pr:
+            raise self._unmet("PR", quorum.pr, len(primaries))
+        for nodes in self._preference.sets:
+            needed, got = share_of(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
+            if got < needed:
+                raise self._unmet("PR", needed, got)
 
     def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
         """How many replicas are needed and scan, in a set where these are too few.

@@ -352,3 +352,11 @@ async def test_a_sloppy_scan_needs_a_quorum_of_each_set_that_it_can_reach():
     of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):
         await told(Scan(0, of_all))
+
+
+async def test_new_replicas_alone_do_not_meet_pr():
+    of_all = coverage(Others({}), reachable=NODES[1:], quorum=ReadQuorum(n=1, r=1, pr=1))
+    of_all.view.ring = moving(RING, (N2, N3, N4))
+    with pytest.raises(QuorumError) as caught:
+        await told(Scan(0, of_all))
+    assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
