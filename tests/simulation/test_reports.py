@@ -135,3 +135,29 @@ def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
 
     settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
     in_world(1, Options(nodes=2, settings=settings), scenario)
+
+
+@pytest.mark.parametrize("bucket", [b"", b"b"], ids=["type", "bucket"])
+def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket):
+    async def resize(world, name, n):
+        changed = Bucket(KEY.bucket_type, name)
+        await world.call("n1", lambda node: node.bucket_properties.change(changed, {"n_val": n}))
+
+    async def scenario(world):
+        await world.start_all()
+        await resize(world, b"other", 3)
+        await resize(world, bucket, 1)
+        await world.all_well()
+        world.crash("n4")
+        await until(lambda: world.thinks("n1", "n4") == "down", within_s=60, every_s=1)
+        before = await world.call("n1", lambda node: node.reports.partitions())
+        for name in ("n2", "n3"):
+            world.machines[name].disk.full = True  # they cannot vote
+        await resize(world, bucket, 3)
+        await asyncio.sleep(1)
+        found = await verdict(world)
+        assert (found.live, found.removable) == ([8, 24, 0, 0], None)
+        after = await world.call("n1", lambda node: node.reports.partitions())
+        assert after.replicas == before.replicas
+
+    in_world(1, Options(nodes=4), scenario, excused=["a fact could not be written down"])

@@ -7,8 +7,8 @@ from functools import lru_cache
 from msgspec import Struct
 
 from dynamo.core.cluster.placement import Placement, SeatState
-from dynamo.core.cluster.replica_counts import ReplicaCount
-from dynamo.core.cluster.ring import Ring
+from dynamo.core.cluster.replica_counts import NVals, Overrides, ReplicaCount, entry_of
+from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.divergence import DivergenceReport
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.vitals import ReplicaSets, State
@@ -59,34 +59,40 @@ def _receivers(placement: Placement) -> set[NodeId]:
     return {node for partition in placement.targets for node in placement.newcomers(partition)}
 
 
-@lru_cache(maxsize=1)
-def _fewest(ring: Ring, n: int) -> ReplicaCount | None:
-    """Of the buckets whose `n_val` is changing to n, those that had the fewest replicas."""
-    if ring.placement is None or not ring.placement.resizing:
-        return None
-    return min((count for count in ring.placement.counts.values() if count.n == n), default=None)
+def fewest_placed(ring: Ring, n_vals: NVals, overrides: Overrides) -> dict[int, ReplicaCount]:
+    """For each `n_val`, the fewest replicas with which any of its buckets is placed."""
+    fewest: dict[int, ReplicaCount] = {}
+    for prefix in (*n_vals.now, *(ring.placement.counts if ring.placement else ())):
+        if n := entry_of(n_vals.now, prefix):
+            count = overrides.of(prefix, n) or ReplicaCount(n, n)
+            least = fewest.get(n, count)
+            fewest[n] = ReplicaCount(min(count.n, least.n), min(count.former, least.former))
+    return fewest
 
 
-def _serving(ring: Ring, partition: int, n: int) -> list[NodeId]:
-    preference = ring.preference_list(partition, n, _fewest(ring, n))
+def _serving(preference: PreferenceList) -> list[NodeId]:
     return [node for node in preference.primaries if node not in preference.newcomers]
 
 
 @lru_cache(maxsize=8)
-def replica_sets(ring: Ring, n: int) -> ReplicaSets:
+def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
     """The sets of nodes that serve partitions. A node that still copies one does not count."""
-    return Counter(frozenset(_serving(ring, p, n)) for p in range(ring.partitions))
+    preferences = (ring.preference_list(p, n, count) for p in range(ring.partitions))
+    return Counter(frozenset(_serving(preference)) for preference in preferences)
 
 
-def partitions_of(ring: Ring, n: int, reachable: set[NodeId]) -> Partitions:
-    """The nodes of each partition."""
+def partitions_of(
+    ring: Ring, n: int, count: ReplicaCount | None, reachable: set[NodeId]
+) -> Partitions:
+    """The nodes of each partition; `count` as in `Ring.preference_list`."""
+    preferences = [ring.preference_list(p, n, count) for p in range(ring.partitions)]
     return Partitions(
         epoch=ring.epoch,
         n_val=n,
-        replicas=[_serving(ring, p, n) for p in range(ring.partitions)],
+        replicas=[*map(_serving, preferences)],
         stand_ins=[
-            {primary: node for node, primary in ring.slots(p, n, reachable) if primary}
-            for p in range(ring.partitions)
+            {primary: node for node, primary in preference.slots_among(reachable) if primary}
+            for preference in preferences
         ],
     )
 

@@ -8,12 +8,19 @@ from typing import Final
 import msgspec
 
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, decode_key
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, decode_key, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of, excerpt_of
-from dynamo.core.reports.partitions import Partitions, partitions_of, replica_sets, state_of
+from dynamo.core.reports.partitions import (
+    Partitions,
+    fewest_placed,
+    partitions_of,
+    replica_sets,
+    state_of,
+)
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
 from dynamo.core.reports.verdict import Health, judge
 from dynamo.core.reports.vitals import (
@@ -106,6 +113,9 @@ class Reports(Part):
         properties = self._view.properties.of(Bucket(DEFAULT_BUCKET_TYPE, b""))
         return properties.n_val if properties else 1
 
+    def _count(self) -> ReplicaCount | None:
+        return self._view.overrides.of(type_prefix(DEFAULT_BUCKET_TYPE), self._n_val())
+
     # -- this node's parts -----------------------------------------------------------------------
 
     def _vitals(self) -> Vitals:
@@ -139,12 +149,12 @@ class Reports(Part):
         """The verdict, and the state of each node."""
         vitals, moving = await asyncio.gather(self.inquiry.ask("vitals", Vitals), self._moving())
         view = self._view
-        ns = set(view.properties.n_vals().now.values())
+        counts = fewest_placed(view.ring, view.n_vals, view.overrides)
         situation = Situation(
             me=view.me,
             nodes=self._nodes(vitals),
             n_val=self._n_val(),
-            replica_sets={n: replica_sets(view.ring, n) for n in ns},
+            replica_sets={n: replica_sets(view.ring, n, count) for n, count in counts.items()},
             moving=moving,
         )
         return Health(
@@ -159,7 +169,7 @@ class Reports(Part):
 
     def _nodes(self, vitals: Mapping[NodeId, Vitals | None]) -> list[NodeHealth]:
         ring = self._view.ring
-        sets = replica_sets(ring, self._n_val())
+        sets = replica_sets(ring, self._n_val(), self._count())
         duplicates = self._links.instances.duplicates(self._clock_s())
         return [
             NodeHealth(
@@ -196,7 +206,7 @@ class Reports(Part):
 
     async def partitions(self) -> Partitions:
         """The nodes of each partition."""
-        return partitions_of(self._view.ring, self._n_val(), self._view.reachable)
+        return partitions_of(self._view.ring, self._n_val(), self._count(), self._view.reachable)
 
     async def history(self) -> History:
         """The last half hour."""
