@@ -51,6 +51,7 @@ class Operations:
         """All members that this node knows, with its opinion of them."""
         now_s = self._clock_s()
         owned = Counter(self._view.ring.owners())
+        seats = placement.members if (placement := self._view.ring.placement) else {}
         duplicates = self._links.instances.duplicates(now_s)
         return [
             {
@@ -59,8 +60,8 @@ class Operations:
                 "incarnation": record.incarnation,
                 "rpc": str(record.rpc),
                 "http": str(record.http),
-                "zone": record.zone,
-                "weight": record.weight,
+                "zone": seats.get(record.node_id, record).zone,
+                "weight": seats.get(record.node_id, record).weight,
                 "tokens": owned[record.node_id],
                 "opinion": self.opinion(record.node_id),
                 "phi": round(self._links.heartbeats.phi(record.node_id), 2),

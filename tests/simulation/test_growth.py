@@ -388,3 +388,13 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)
+
+
+def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
+    async def scenario(world):
+        await world.start_all()
+        await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
+        members = world.node("n1").operations.members()
+        assert [(one["zone"], one["weight"]) for one in members] == [("", 1), ("b", 2), ("", 1)]
+
+    in_world(1, Options(nodes=3), scenario)
