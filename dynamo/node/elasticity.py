@@ -65,6 +65,7 @@ class Elasticity:
     ) -> None:
         self._view = view
         self._engine = engine
+        self._refill = stores.refill
         self._publisher = publisher
         self._wall_ms = wall_ms
         self._config = config
@@ -115,6 +116,7 @@ class Elasticity:
             obstacle=copying.obstacle,
             is_empty=self.leaving.is_empty,
             is_undecided=self.voter.is_undecided,
+            refills=self._refill.nodes_left > 0,
             facts=self._view.facts.hash,
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),

@@ -398,3 +398,21 @@ def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
         assert [(one["zone"], one["weight"]) for one in members] == [("", 1), ("b", 2), ("", 1)]
 
     in_world(1, Options(nodes=3), scenario)
+
+
+def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():
+    async def scenario(world):
+        await filled(world)
+        replicas = world.node("n1").ring.placement.replicas
+        wiped, *dead = three = next(nodes for nodes in replicas if "n1" not in nodes)
+        lost = sum({*nodes} == {*three} for nodes in replicas)
+        for name in three:
+            world.crash(name)
+        world.wipe(wiped)
+        await world.start(wiped)
+        await asyncio.sleep(10)
+        with pytest.raises(BadRequest, match=f"--accept-loss {lost}"):
+            await changed(world, Changes(dead=dead))
+        await changed(world, Changes(dead=dead, accept_loss=lost))
+
+    in_world(1, Options(nodes=7), scenario)

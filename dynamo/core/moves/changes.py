@@ -71,7 +71,7 @@ def planned(changes: Changes, survey: Survey) -> Placement:
     else:
         after = transitions.dealt(placement, members, changes.replace)
     if dead:
-        _check_loss(after, changes.accept_loss)
+        _check_loss(after, survey, changes.accept_loss)
     _check_room(after, survey)
     return after
 
@@ -158,12 +158,13 @@ def _only_replaces(changes: Changes, placement: Placement, members: Mapping[Node
     )
 
 
-def _check_loss(after: Placement, accepted: int) -> None:
-    lost = without_live_copy(after)
+def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
+    lost = without_live_copy(after, survey.told)
     if lost and lost != accepted:
         raise BadRequest(
             f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
-            f" members. Start one of these, or give the keys up with --accept-loss {lost}"
+            " members or lost disks. Start one of the dead, or give the keys up with"
+            f" --accept-loss {lost}"
         )
 
 

@@ -169,10 +169,15 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
     ]
 
 
-def without_live_copy(placement: Placement) -> int:
-    """The number of partitions in which some keys have all their replicas on dead members."""
-    n, gone = placement.n_min, placement.gone
-    return sum(gone.issuperset(nodes[:n]) for nodes in placement.replicas)
+def without_live_copy(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
+    """The number of partitions in which only dead members are known to have some keys."""
+    return sum(bool(nodes) and nodes <= placement.gone for nodes in _holders(placement, told))
+
+
+def _holders(placement: Placement, told: Mapping[NodeId, Progress]) -> list[set[NodeId]]:
+    """For each partition, who has the keys with the fewest replicas. Lost disks do not count."""
+    refilling = {node for node, said in told.items() if said.refills}
+    return [{*nodes[: placement.n_min]} - refilling for nodes in placement.replicas]
 
 
 def _shares_ahead(survey: Survey) -> list[NodeShare]:
@@ -235,7 +240,7 @@ def _risks(after: Placement, told: Mapping[NodeId, Progress]) -> list[str]:
         thinned = sum(not dead.isdisjoint(nodes) for nodes in after.replicas)
         risks.append(f"until the end, {thinned} partitions lack the copies of {names}")
         risks.append(f"writes that only {names} had are lost, such as some with w=1")
-    if lost := without_live_copy(after):
+    if lost := without_live_copy(after, told):
         risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
     if silent := sorted(after.nodes - after.gone - told.keys()):
         risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")

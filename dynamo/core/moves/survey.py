@@ -25,6 +25,7 @@ class Progress:
         obstacle: why its last attempt to copy failed; "" if it did not.
         is_empty: it leaves, holds nothing, and takes nothing any more.
         is_undecided: it has accepted a placement without hearing whether that was decided.
+        refills: it lost its disk, and may not have all its data back.
         facts: the hash of all facts that it knows.
         held_bytes: the size of its data.
         room_bytes: how much more fits on its disk.
@@ -38,6 +39,7 @@ class Progress:
     obstacle: Annotated[str, msgspec.Meta(max_length=200)] = ""
     is_empty: bool = False
     is_undecided: bool = False
+    refills: bool = False
     facts: bytes = b""
     held_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     room_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
