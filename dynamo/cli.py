@@ -562,10 +562,12 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
     remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
     node_id and an empty data directory.
 
-    This needs no majority, and does not check what is lost; `dynamo cluster change --dead` does.
+    This needs no majority. If keys are lost it only warns; `dynamo cluster change --dead` refuses.
     """
     from dynamo.commands.operate import remove as ask
+    from dynamo.commands.operate import warn_of_loss
 
+    asyncio.run(warn_of_loss(urls, node))
     if not yes:
         click.confirm(f"Remove {node} for good?", abort=True)
     asyncio.run(ask(urls, node, even_if_up=force, timeout_s=TIMEOUT_S_DEFAULT))

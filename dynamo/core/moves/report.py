@@ -30,7 +30,10 @@ _STATES: Final[Mapping[SeatState, State]] = {
 
 
 class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's part of the data, now and at the end. Sizes that it did not tell are null."""
+    """A member's part of the data, now and at the end. Sizes that it did not tell are null.
+
+    `last_copies` counts the partitions in which some keys are lost if this member is removed.
+    """
 
     node: NodeId
     zone: str
@@ -42,6 +45,7 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
     bytes_then: int
     incoming_bytes: int
     room_bytes: int | None
+    last_copies: int = 0
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
@@ -151,6 +155,8 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.wanted for node in nodes)
     incoming, copy_bytes = _incoming(placement), _copy_bytes(placement, told)
+    live = (nodes - placement.gone for nodes in _holders(placement, told))
+    last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
     return [
         NodeShare(
             node=node,
@@ -163,6 +169,7 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
             bytes_then=then[node] * copy_bytes,
             incoming_bytes=incoming[node] * copy_bytes,
             room_bytes=told[node].room_bytes if node in told else None,
+            last_copies=last[node],
         )
         for node, seat in sorted(placement.members.items())
         if seat.state is not SeatState.GONE or now[node]
