@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
-from dynamo.errors import DeadlineExceeded
-from dynamo.node.requests.notable import SAMPLE_EVERY
+from dynamo.errors import DeadlineExceeded, QuorumError
+from dynamo.node.requests.notable import NOTABLE_PER_S_MAX, SAMPLE_EVERY
 from tests.simulation.asking import get, key_of, put
 from tests.simulation.copies import primaries
 from tests.simulation.links import Weather
@@ -119,5 +119,21 @@ def test_the_sample_has_all_keys_of_a_client_that_goes_round():
             await get(world, "n1", key_of(str(number % 4)), R1)
         assert len(sample) == 4
         assert 80 < sample.total() < 120
+
+    in_world(1, CALM, scenario)
+
+
+def test_a_flood_of_refused_deletes_is_told_within_the_quota():
+    async def scenario(world):
+        await world.start_all()
+        world.freeze("n3")
+        await asyncio.sleep(30)
+        told, coordinator = [], world.node("n1").coordinator
+        coordinator.on_notable.append(told.append)
+        for _ in range(3 * NOTABLE_PER_S_MAX):
+            with pytest.raises(QuorumError):
+                await coordinator.delete(KEY, None, R1, W3, Conflicts.SIBLINGS, timeout_s=1)
+        world.thaw("n3")
+        assert len(told) == NOTABLE_PER_S_MAX
 
     in_world(1, CALM, scenario)

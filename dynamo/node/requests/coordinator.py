@@ -241,7 +241,8 @@ class Coordinator:
                 self._writer.check_reachable(key, write, trace)
             except QuorumError as error:
                 self._stats.counters.writes_unmet += 1
-                self._report(notable(key, "delete", 0.0, error, None))
+                if self._quota.allows(error):
+                    self._report(notable(key, "delete", 0.0, error, None))
                 raise
             state = await self.get(key, read, timeout_s=timeout_s, trace=trace, report=report)
             if not is_live(state):
