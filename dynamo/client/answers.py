@@ -111,20 +111,20 @@ def expect(answer: Answer, *statuses: int, read: bool) -> None:
     raise BadAnswer(f"unexpected status {answer.status}: {_text(answer)}", definite=read)
 
 
-def json_object(answer: Answer) -> JsonObject:
+def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
     """The JSON object in an answer with status 200.
 
     Raises:
         Refused: the server rejected the request.
         BadAnswer: not a JSON object.
     """
-    expect(answer, 200, read=True)
+    expect(answer, 200, read=read)
     try:
         parsed = json.loads(answer.body)
     except ValueError as error:
-        raise BadAnswer(f"not JSON: {_text(answer)}", definite=True) from error
+        raise BadAnswer(f"not JSON: {_text(answer)}", definite=read) from error
     if not isinstance(parsed, dict):
-        raise BadAnswer(f"not a JSON object: {_text(answer)}", definite=True)
+        raise BadAnswer(f"not a JSON object: {_text(answer)}", definite=read)
     return parsed
 
 

@@ -196,8 +196,7 @@ class Client:
             is_idempotent=is_idempotent,
         )
         answer = await self._opened().exchange(request, self._timeout_s)
-        expect(answer, 200, read=False)
-        return json_object(answer)
+        return json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
         """Whether the replicas of each partition are equal, and some of the keys that differ."""
@@ -236,7 +235,7 @@ class Client:
         path = f"{_type_path(name)}/activate"
         request = Request(method="POST", path=path, is_idempotent=True)
         answer = await self._opened().exchange(request, self._timeout_s)
-        return json_object(answer).get("was_active") is not True
+        return json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(self, name: str, properties: JsonObject) -> None:
         """Change properties of an active bucket type.

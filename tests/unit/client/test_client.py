@@ -550,3 +550,12 @@ async def test_a_client_outside_of_async_with_says_so() -> None:
         bucket = client.bucket("b")
     with pytest.raises(BadRequest):
         await bucket.get("k")
+
+
+@pytest.mark.parametrize("answer", [says(200, b"{"), says(200, b"[]"), says(202)])
+@pytest.mark.parametrize("change", [Client.commit_plan, Client.activate_bucket_type])
+async def test_a_change_with_a_malformed_answer_may_have_happened(change, answer):
+    async with node(answer) as one, Client([one.url]) as client:
+        with pytest.raises(BadAnswer) as failed:
+            await change(client, "name")
+    assert not failed.value.definite
