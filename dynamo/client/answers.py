@@ -23,6 +23,7 @@ JsonObject = dict[str, Json]
 _NOT_FOUND = b"not found"
 _TIMED_OUT = "request timed out"
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
+_ACKS = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
 
@@ -46,7 +47,7 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     text = _text(answer)
     definite = read or answer.headers.get("x-dynamo-definite", "").lower() == "true"
     acks_text = answer.headers.get("x-dynamo-acks", "")
-    acks = int(acks_text) if acks_text.isdecimal() else None
+    acks = int(acks_text) if _ACKS.fullmatch(acks_text) else None
     reason = text.partition("\n")[0]  # the second line repeats the headers in words
     if unsatisfied := _UNSATISFIED.fullmatch(reason):
         what, got, needed = unsatisfied.groups()
@@ -121,7 +122,7 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
     expect(answer, 200, read=read)
     try:
         parsed = json.loads(answer.body)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise BadAnswer(f"not JSON: {_text(answer)}", definite=read) from error
     if not isinstance(parsed, dict):
         raise BadAnswer(f"not a JSON object: {_text(answer)}", definite=read)

@@ -42,6 +42,8 @@ class Listing:
         while b"}" in chunk and (text := self._text.lstrip()):
             try:
                 parsed, end = self._parse(text)
+            except RecursionError as error:
+                raise BadAnswer("a listing is nested too deeply", definite=True) from error
             except ValueError as error:
                 if text[0] != "{":
                     raise BadAnswer(f"not a listing: {text[:80]!r}", definite=True) from error

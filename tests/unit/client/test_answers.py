@@ -147,3 +147,15 @@ def test_json_must_be_an_object() -> None:
 def test_an_unexpected_status_is_a_bad_answer() -> None:
     with pytest.raises(BadAnswer):
         expect(answer(200), 204, read=False)
+
+
+def test_a_number_of_acks_that_is_too_long_is_unknown():
+    digits = "9" * 5000
+    error = failure(answer(503, x_dynamo_acks=digits), read=False)
+    assert isinstance(error, Unavailable)
+    assert error.acks is None
+
+
+def test_json_that_is_nested_too_deeply_is_a_bad_answer():
+    with pytest.raises(BadAnswer):
+        json_object(answer(200, b"[" * 10**6))

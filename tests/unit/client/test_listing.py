@@ -60,3 +60,8 @@ def test_an_object_that_does_not_end_is_refused(monkeypatch: pytest.MonkeyPatch)
     assert list(listing.feed(b'{"keys":["' + b"a" * 90)) == []
     with pytest.raises(BadAnswer):
         list(listing.feed(b"a"))
+
+
+def test_a_listing_that_is_nested_too_deeply_is_a_bad_answer():
+    with pytest.raises(BadAnswer):
+        list(Listing("keys").feed(b'{"keys":' + b"[" * 10**6 + b"}"))
