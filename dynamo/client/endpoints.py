@@ -86,6 +86,7 @@ def origin_of(url: str) -> str:
     try:
         parts = urlsplit(url)
         wrong = parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0
+        (parts.hostname or "").encode("idna")  # as the resolver will: no empty or overlong label
     except ValueError:
         wrong = True
     if wrong or parts.path.strip("/") or parts.query or parts.fragment or parts.username:

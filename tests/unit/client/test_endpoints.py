@@ -60,6 +60,8 @@ def test_a_trailing_slash_is_no_path() -> None:
         "http://a:1?x=1",
         "http://[::1",
         "http://user@a:1",
+        "http://a..b:1",
+        f"http://{'a' * 64}:1",
     ],
 )
 def test_an_invalid_endpoint_is_refused(url: str) -> None:
