@@ -63,8 +63,8 @@ class History:
         self._quorums: list[WriteQuorum | None] = []
         self._before: dict[str, frozenset[str]] = {}
         self._of_key: dict[str, list[int]] = {}
-        # What strict writes leave due, by key and by how many nodes acknowledged them at least.
-        self._strict: dict[str, dict[int, _Strict]] = {}
+        # What strict writes leave due, by key, and by their W and N.
+        self._strict: dict[str, dict[tuple[int, int], _Strict]] = {}
 
     # -- what happens ------------------------------------------------------------------------------
 
@@ -97,7 +97,8 @@ class History:
         self._writes[number] = write
         self._quorums[number] = quorum
         if outcome is Outcome.ACKNOWLEDGED and not quorum.sloppy:
-            strict = self._strict.setdefault(write.key, {}).setdefault(quorum.needed, _Strict())
+            of_key = self._strict.setdefault(write.key, {})
+            strict = of_key.setdefault((quorum.needed, quorum.n), _Strict())
             strict.gone |= self._before[write.value]
             if not write.deletes:
                 strict.there.add(write.value)
@@ -136,14 +137,15 @@ class History:
         """What a read of a key has to tell that begins now.
 
         Strict quorums of which any two share a node: what one acknowledged, the next one sees.
+        That is W/N + R/N > 1, each with its own N if `n_val` has changed in between.
         With `notfound_ok` off a read may end at the first replica that lacks the key, as Riak's do.
         """
         if quorum.sloppy or not quorum.notfound_ok:
             return NOTHING_DUE
         seen = [
             strict
-            for needed, strict in self._strict.get(key, {}).items()
-            if needed + quorum.needed > quorum.n and needed >= self._w_min
+            for (w, n), strict in self._strict.get(key, {}).items()
+            if w * quorum.n + quorum.needed * n > n * quorum.n and w >= self._w_min
         ]
         return Due(
             there=frozenset[str]().union(*(strict.there for strict in seen)),

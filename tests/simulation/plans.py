@@ -21,7 +21,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.links import Weather
 from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.operators import Changes
-from tests.simulation.reshaping import CHANGES, DEATHS, Reshapes
+from tests.simulation.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
 from tests.simulation.workload import CHANGING, Mix
 from tests.simulation.world import Options
 
@@ -55,7 +55,7 @@ class Plan:
 
     Attributes:
         options: the world.
-        n: replicas of each key.
+        n: replicas of each key at first.
         mix: what clients do.
         changes: what operators do.
         troubles: what goes wrong.
@@ -93,6 +93,10 @@ def draw(seed: int) -> Plan:
     if rng.random() < 0.5:  # amid constant trouble few moves would get far
         troubles = replace(troubles, at_once=1, pause_s=3 * troubles.pause_s)
     reshapes = Reshapes(kinds=kinds, pause_s=rng.uniform(1.0, 4.0), aimed=rng.choice([0.3, 0.8]))
+    # A lower n_val may leave the only copy of a write on the machine that loses data.
+    if not plan.has_losses and rng.random() < 0.4:
+        reshapes = replace(reshapes, kinds=[*kinds, RESIZE])
+        plan = replace(plan, mix=replace(plan.mix, follows_n_val=True))
     return replace(plan, troubles=replace(troubles, kinds=faults), reshapes=reshapes)
 
 

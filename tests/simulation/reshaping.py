@@ -5,6 +5,7 @@
     weight, zone    of some members
     abort           a change that is given up half way
     rivals          two plans at once, through two nodes
+    resize          another n_val for a bucket or its type
     replace, dead   the machine that may lose data dies for good; a new one takes its places, or all
                     share them. The nemesis' `wipe` replaces it under its own name
 
@@ -17,14 +18,17 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from dynamo.core.ids import Bucket
 from dynamo.core.moves.changes import Changes
 from dynamo.errors import DynamoError
 from dynamo.storage.engine import Table
+from tests.simulation.asking import BUCKET
 from tests.simulation.process import ProcessDied
 from tests.simulation.world import until
 
 CHANGES = ("join", "leave", "weight", "zone", "abort", "rivals")
 DEATHS = ("replace", "dead")
+RESIZE = "resize"
 
 NEW_MACHINES_MAX = 3
 
@@ -51,7 +55,7 @@ class Reshapes:
     """What is done to the members.
 
     Attributes:
-        kinds: out of `CHANGES` and `DEATHS`.
+        kinds: out of `CHANGES`, `DEATHS` and `RESIZE`.
         pause_s: mean time between two changes.
         aimed: how many changes out of 1 get a fault in one of the `STAGES`.
     """
@@ -154,6 +158,18 @@ class Reshaper:
 
     async def _rivals(self):
         return any(await asyncio.gather(self._weight(), self._zone()))
+
+    async def _resize(self):
+        world, rng = self._world, self._rng
+        bucket_type = rng.choice([*world.cluster.bucket_types])
+        bucket = Bucket(bucket_type.encode(), rng.choice([BUCKET, b""]))
+        changes = {"n_val": rng.randint(1, min(5, len(world.names))), "r": "quorum", "w": "quorum"}
+
+        async def change(node):
+            await node.bucket_properties.change(bucket, changes)
+            return True
+
+        return bool(await self._ask(f"{changes} in {bucket}", change))
 
     async def _replace(self):
         return await self._die("ask") and await self._change(

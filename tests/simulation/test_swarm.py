@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.plans import draw
-from tests.simulation.reshaping import CHANGES, DEATHS
+from tests.simulation.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.swarm import Campaign
 from tests.simulation.trial import run
 
@@ -107,4 +107,5 @@ def test_seeds_draw_every_change_of_the_members() -> None:
     assert {kind for seed in range(100) for kind in draw(seed).reshapes.kinds} == {
         *CHANGES,
         *DEATHS,
+        RESIZE,
     }

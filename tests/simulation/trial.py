@@ -182,11 +182,17 @@ async def _quiet(world: World, plan: Plan) -> list[Violation]:
 
 def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
     """What nodes have not brought to an end among themselves."""
+    by_n: dict[int, list[Key]] = {plan.n: []}
+    for key in keys:
+        by_n.setdefault(_n_of(world, plan, key), []).append(key)
     return (
         world.unwell()
-        + unsettled(world, keys, plan.n)
-        + misplaced(world, keys, plan.n)
-        + wrong_trees(world, keys, plan.n)
+        + [
+            text
+            for look in (unsettled, misplaced, wrong_trees)
+            for n, some in by_n.items()
+            for text in look(world, some, n)
+        ]
         + wrong_ledgers(world)
         + [
             f"{node.view.me} has no vote yet"
@@ -194,6 +200,13 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
             if not node.stores.refill.is_over
         ]
     )
+
+
+def _n_of(world: World, plan: Plan, key: Key) -> int:
+    """The `n_val` of a key in the end."""
+    if not plan.mix.follows_n_val:
+        return plan.n
+    return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
 
 
 async def _collected(world: World, plan: Plan) -> list[Violation]:
@@ -228,13 +241,14 @@ def _of_moves(world: World, plan: Plan) -> list[Violation]:
 
 async def _judge(world: World, plan: Plan, history: History) -> list[Violation]:
     """The rules, on what replicas hold, and whether every node answers just that."""
-    final = {name: _held_by_replicas(world, name, plan.n) for name in plan.mix.keys}
+    ns = {name: _n_of(world, plan, key_of(name)) for name in plan.mix.keys}
+    final = {name: _held_by_replicas(world, name, n) for name, n in ns.items()}
     policies = {name: _conflicts(world, name) for name in final}
     shown = {name: shown_in(state, policies[name]) for name, state in final.items()}
     violations = _broken_rules(history, final, shown, policies)
     for name, values in shown.items():
         for node in world.names:
-            state = await _read(world, node, key_of(name), plan.n)
+            state = await _read(world, node, key_of(name), ns[name])
             if state is None or shown_in(state, policies[name]) != values:
                 said = "nothing in time" if state is None else sorted(seen_in(state).values)
                 text = f"replicas hold {sorted(values)}, and {node} answers {said}"
@@ -290,7 +304,8 @@ def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
 
 async def _read(world: World, node: NodeId, key: Key, n: int) -> Siblings | None:
     """What all primaries know together; None if one is too slow again and again."""
-    quorum = ReadQuorum(n=n, r=n, pr=n, sloppy=False)
+    r = min(n, len(world.names))  # n_val may have been raised while members left
+    quorum = ReadQuorum(n=n, r=r, pr=r, sloppy=False)
     for _ in range(10):
         try:
             return await get(world, node, key, quorum)

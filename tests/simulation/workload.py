@@ -11,7 +11,7 @@ so are the quorums, where a client names none.
 import asyncio
 import random
 from collections.abc import Coroutine, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, TypeVar
 
 from dynamo.core.ids import Bucket, NodeId
@@ -51,6 +51,7 @@ class Mix:
         unnamed: how many requests out of 1 name no quorum: that of the key's bucket holds.
         sizes_bytes: a value has at least one of these, drawn for each.
         timeout_s: of a request.
+        follows_n_val: quorums are scaled to the `n_val` that the asked node knows.
     """
 
     clients: int
@@ -66,6 +67,7 @@ class Mix:
     unnamed: float = 0.0
     sizes_bytes: Sequence[int] = (0,)
     timeout_s: float = 3.0
+    follows_n_val: bool = False
 
 
 class _Terms(NamedTuple):
@@ -135,6 +137,10 @@ class Client:
             return _Terms(conflicts, keeps_all, read, write, properties.delete_quorums())
         read = self._rng.choice(self._mix.read_quorums)
         write = self._rng.choice(self._mix.write_quorums)
+        if self._mix.follows_n_val:
+            n = properties.n_val
+            read = replace(read, n=n, r=max(round(read.r * n / read.n), 1))
+            write = replace(write, n=n, w=max(round(write.w * n / write.n), 1))
         return _Terms(conflicts, keeps_all, read, write, (read, write))
 
     async def get(self, key: str) -> bool:
