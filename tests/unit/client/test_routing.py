@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from aiohttp import web
 
-from dynamo.client import routing
+from dynamo.client import failover, routing
 from dynamo.client.client import Client
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
@@ -63,7 +63,8 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster():
+async def cluster(monkeypatch):
+    monkeypatch.setattr(failover, "PATIENCE_S", 60)  # a late ping would change who is asked
     made = Cluster()
     async with AsyncExitStack() as stack:
         for name in "abc":
