@@ -11,6 +11,7 @@ from typing import cast
 
 import httptools
 
+from dynamo.bench.pool import Pool
 from dynamo.bench.requests import Requests
 from dynamo.bench.schedule import Choice, Pace, Work
 from dynamo.bench.tally import Tally
@@ -34,7 +35,7 @@ class Phase:
     tally: Tally
     keys: list[bytes]
     now_s: Callable[[], float]
-    idle: "set[Connection]" = field(default_factory=set)
+    idle: "Pool[Connection]" = field(default_factory=Pool)
     refusal: str = ""
 
 
@@ -67,7 +68,7 @@ class Connection(asyncio.Protocol):
         """Send the next request, whose latency counts from `began_s`. Becomes idle without one."""
         choice = self._phase.work.next()
         if choice is None:
-            self._phase.idle.add(self)
+            self._phase.idle.add(self._requests, self)
         else:
             self._start_request(choice, began_s, now_s)
 
@@ -81,7 +82,7 @@ class Connection(asyncio.Protocol):
         """End the connection between two requests."""
         self.left = True
         # Until `connection_lost` is called, it must not get another request.
-        self._phase.idle.discard(self)
+        self._phase.idle.discard(self._requests, self)
         if self._transport is not None:
             self._transport.abort()
 
@@ -98,7 +99,7 @@ class Connection(asyncio.Protocol):
             self.give_up("not HTTP")
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._phase.idle.discard(self)
+        self._phase.idle.discard(self._requests, self)
         if self.sent_s is not None:
             now_s = self._phase.now_s()
             self._phase.tally.broke(self._choice.is_write, self._broken_by, self._began_s, now_s)
@@ -130,7 +131,7 @@ class Connection(asyncio.Protocol):
     def _next(self, now_s: float) -> None:
         began_s = self._phase.pace.next(now_s)
         if began_s is None:
-            self._phase.idle.add(self)
+            self._phase.idle.add(self._requests, self)
         else:
             self.begin(began_s, now_s)
 

@@ -16,6 +16,9 @@ DIAL_S = 1.0
 DIALS_MAX = 256
 """Dials of one node at once. Thousands would overflow its backlog, and time out together."""
 
+SENDS_MAX = 64
+"""Requests that an open loop sends before it reads answers again, which free connections."""
+
 CLOSE_S = 1.0
 """The time limit for closing a connection, which normally takes one tick of the event loop."""
 
@@ -113,12 +116,13 @@ class Load:
         """In an open loop, send due requests on idle connections."""
         while True:
             now_s = self._phase.now_s()
-            while self._phase.idle:
-                began_s = self._phase.pace.next(now_s)
-                if began_s is None:
+            pause_s = 0.0
+            for _ in range(SENDS_MAX):
+                if not self._phase.idle or (began_s := self._phase.pace.next(now_s)) is None:
+                    pause_s = TICK_S
                     break
                 self._phase.idle.pop().begin(began_s, now_s)
-            await asyncio.sleep(TICK_S)
+            await asyncio.sleep(pause_s)
 
 
 def _reason(error: OSError) -> str:

@@ -11,6 +11,7 @@ from dynamo.bench.connection import Connection, ContextConnection, Phase, Preloa
 from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.bench.load import Load
 from dynamo.bench.plan import Plan
+from dynamo.bench.pool import Pool
 from dynamo.bench.requests import key_names
 from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, Mix, OpenLoop
 from dynamo.bench.summary import CpuUse, Summary, summarize
@@ -111,7 +112,7 @@ async def _measure(
         if plan.rate is None
         else OpenLoop(rate=plan.rate, start_s=begin_s, end_s=end_s)
     )
-    rng, idle = Random(plan.seed), set[Connection]()
+    rng, idle = Random(plan.seed), Pool[Connection]()
     phases = [
         Phase(
             pace=pace,

@@ -1,13 +1,15 @@
 """Measures how much of its peak a cluster answers in time while it is asked for much more.
 
-    python -m tests.cluster.overload_figures [--times 3] [--rounds 3] [--apart]
+    python -m tests.cluster.overload_figures [--times 3] [--rounds 3] [--apart | --equal]
 
-Three real nodes. Each round finds the peak of PUTs with 1,000 connections, then sends `--times` as
-many over 8,000 connections, and counts those that succeed within a second.
+Three real nodes, on Linux. Each round finds the peak of PUTs, with 400 or 1,000 connections. Then
+it sends `--times` as many over 8,000 connections, and counts those that succeed within a second.
 
-The load generator needs more CPU for more requests, and takes it from the nodes if they share the
-cores. With `--apart` it gets one core and the nodes get the others (Linux). No test: on a machine
-that is busy otherwise the figures are worthless.
+The load generator needs more CPU for more requests. With `--apart` it gets one core and the nodes
+get the others, so they have as much as at their peak. Otherwise it takes what it needs from them.
+With `--equal` it gets no more than a node, and may fall behind its schedule.
+
+No test: on a machine that is busy otherwise the figures are worthless.
 """
 
 import argparse
@@ -16,10 +18,14 @@ import json
 import os
 import sys
 import tempfile
+import time
+from contextlib import suppress
 from pathlib import Path
 
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
+
+NICE = 5
 
 
 async def bench(cluster, options):
@@ -50,6 +56,15 @@ def line(name, summary):
     )
 
 
+def lower_priority(pid):
+    """Linux weighs sessions against each other if it has `autogroup`, and else threads."""
+    with suppress(FileNotFoundError):
+        Path(f"/proc/{pid}/autogroup").write_text(str(NICE))
+        time.sleep(0.11)  # it takes ten such changes a second
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        os.setpriority(os.PRIO_PROCESS, int(thread.name), NICE)
+
+
 async def measure(directory, asked):
     if asked.apart:
         *for_nodes, for_load = sorted(os.sched_getaffinity(0))
@@ -57,9 +72,16 @@ async def measure(directory, asked):
     async with LocalCluster(directory, nodes=3, base_port=free_base_port(3)) as cluster:
         if asked.apart:
             os.sched_setaffinity(0, [for_load])
+        elif not asked.equal:
+            for node in cluster.nodes.values():
+                lower_priority(node.pid)
         duration = f"--duration-s {asked.duration_s}"
         for _ in range(asked.rounds):
-            peak = await bench(cluster, f"{duration} --connections {asked.connections // 8}")
+            runs = [
+                await bench(cluster, f"{duration} --connections {asked.connections // part}")
+                for part in (20, 8)
+            ]
+            peak = max(runs, key=lambda run: run["ok_per_s"])
             rate = round(asked.times * peak["ok_per_s"])
             over = await bench(
                 cluster,
@@ -76,8 +98,9 @@ def main():
     parser.add_argument("--times", type=float, default=3.0)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--duration-s", type=float, default=8.0)
-    parser.add_argument("--connections", type=int, default=8000, help="the peak uses an eighth")
+    parser.add_argument("--connections", type=int, default=8000)
     parser.add_argument("--apart", action="store_true")
+    parser.add_argument("--equal", action="store_true")
     asked = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(measure(Path(directory), asked))

@@ -125,9 +125,9 @@ async def test_the_next_request_goes_out_when_the_answer_is_whole() -> None:
 
 async def test_a_connection_with_nothing_to_do_waits_among_the_idle() -> None:
     made = rig(READ_0)
-    assert made.phase.idle == set()
+    assert not made.phase.idle
     made.connection.data_received(SHOWN)
-    assert made.phase.idle == {made.connection}
+    assert made.phase.idle.pop() is made.connection
     assert made.connection.sent_s is None
 
 
@@ -164,7 +164,7 @@ async def test_a_lost_connection_fails_the_request_under_way_only() -> None:
     idle.connection.data_received(SHOWN)
     idle.connection.connection_lost(None)
     assert idle.answers()["read"][1] == {}
-    assert idle.phase.idle == set()
+    assert not idle.phase.idle
 
 
 async def test_a_connection_that_is_given_up_reports_the_reason() -> None:
@@ -207,7 +207,7 @@ async def test_a_closed_connection_is_not_handed_a_request_any_more() -> None:
     made = rig(READ_0)
     made.connection.data_received(SHOWN)
     made.connection.close()
-    assert made.phase.idle == set()
+    assert not made.phase.idle
 
 
 async def test_a_write_with_context_reads_the_key_first() -> None:

@@ -1,0 +1,45 @@
+"""Decides which idle connection gets the next request. Pure.
+
+Nodes take turns. Of a node's connections the one that was used last is taken, as in the pools of
+HTTP clients: it is still in the caches of the CPU.
+"""
+
+from collections import deque
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+_C = TypeVar("_C")
+
+
+class Pool(Generic[_C]):
+    """The idle connections to all nodes."""
+
+    def __init__(self) -> None:
+        self._by_node: dict[Hashable, dict[_C, None]] = {}
+        self._turns: deque[dict[_C, None]] = deque()
+
+    def __bool__(self) -> bool:
+        return any(self._turns)
+
+    def add(self, node: Hashable, connection: _C) -> None:
+        """A connection has become idle."""
+        if (idle := self._by_node.get(node)) is None:
+            idle = self._by_node[node] = {}
+            self._turns.append(idle)
+        idle[connection] = None
+
+    def discard(self, node: Hashable, connection: _C) -> None:
+        """A connection, idle or not, can take no more requests."""
+        self._by_node.get(node, {}).pop(connection, None)
+
+    def pop(self) -> _C:
+        """Take the next one.
+
+        Raises:
+            KeyError: none is idle.
+        """
+        for _ in self._by_node:
+            self._turns.rotate()
+            if idle := self._turns[0]:
+                return idle.popitem()[0]
+        raise KeyError("no connection is idle")

@@ -1,0 +1,25 @@
+"""Which idle connection gets the next request."""
+
+from dynamo.bench.pool import Pool
+
+
+def pool_of(*connections):
+    pool = Pool()
+    for connection in connections:
+        pool.add(connection[0], connection)
+    return pool
+
+
+def test_nodes_take_turns_with_the_connection_that_was_used_last():
+    pool, used = pool_of("a1", "a2", "b1", "b2"), []
+    for _ in range(4):
+        used.append(connection := pool.pop())
+        pool.add(connection[0], connection)
+    assert sorted(used) == ["a2", "a2", "b2", "b2"]
+
+
+def test_a_node_without_an_idle_connection_is_passed_over():
+    pool = pool_of("a1", "a2", "b1")
+    pool.discard("b", "b1")
+    assert [pool.pop(), pool.pop()] == ["a2", "a1"]
+    assert not pool
