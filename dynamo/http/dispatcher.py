@@ -203,6 +203,11 @@ class Dispatcher:
             self._failures += 1
         return reply
 
+    @property
+    def epoch(self) -> int:
+        """The epoch of the node's placement."""
+        return self._node.ring.epoch
+
     def common_lines(self, request: Request | None) -> str:
         """The header lines that any answer to this request has; None for one that was not read."""
         now_s = self._node.wall_ms() // 1000
@@ -212,7 +217,7 @@ class Dispatcher:
         if request is None:
             return self._date_lines
         known = request.derived[known_epoch]
-        if known is not None and known < (epoch := self._node.ring.epoch):
+        if known is not None and known < (epoch := self.epoch):
             return self._date_lines + epoch_line(epoch, request.raw_path)
         return self._date_lines
 
@@ -220,16 +225,17 @@ class Dispatcher:
 
     def admit(self, request: Request) -> Reply | None:
         """Refuse a request; or return None, and then `answer` or `admission.end` must follow."""
-        self._requests += 1
         admission = self.admission
-        if admission.is_closed:
-            is_full = admission.is_full
-            if is_full or request.raw_path.startswith(DATA_PATHS):
-                return self._refuse(request.method, is_full)
+        if admission.is_closed and (admission.is_full or request.raw_path.startswith(DATA_PATHS)):
+            return self.refuse(request.method)
+        self._requests += 1
         admission.begin()
         return None
 
-    def _refuse(self, method: str, is_full: bool) -> Reply:
+    def refuse(self, method: str) -> Reply:
+        """Count a request that is not admitted, and return its answer."""
+        is_full = self.admission.is_full
+        self._requests += 1
         self._refused += 1
         self._shed += 1
         if method not in WRITING:

@@ -20,6 +20,7 @@ from dynamo.http.server.clients import Clients
 from dynamo.http.server.heads import Unreadable
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import Sender
+from dynamo.http.server.shedding import Shedding
 
 log = logging.getLogger(__name__)
 
@@ -45,12 +46,14 @@ class Connection(asyncio.Protocol):
     _sender: Sender
     _timer: asyncio.TimerHandle
 
-    def __init__(self, dispatcher: Dispatcher, clients: Clients) -> None:
+    def __init__(self, dispatcher: Dispatcher, clients: Clients, shedding: Shedding) -> None:
         self._dispatcher = dispatcher
         self._clients = clients
+        self._shedding = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
         self._admitted: Request | None = None  # until the task takes it
+        self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
         self._is_reading = True
@@ -69,10 +72,13 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
+        if self._dispatcher.admission.is_closed and self._shed(data):
+            return
         self._reader.feed(data)
         self.advance()
 
     def pause_writing(self) -> None:
+        self._is_idle = False
         self._sender.pause()
 
     def resume_writing(self) -> None:
@@ -96,6 +102,7 @@ class Connection(asyncio.Protocol):
     def advance(self) -> None:
         """Do whatever can be done now with the input that has arrived."""
         reader = self._reader
+        self._is_idle = False
         while not self._is_busy and not self._is_ending and self._sender.resumed is None:
             if self._unwanted is not None and not self._skip(self._unwanted):
                 break
@@ -110,9 +117,20 @@ class Connection(asyncio.Protocol):
             elif reader.error is not None:
                 self._end_with(self._reply_to_unread(reader.error))
             else:
+                self._is_idle = reader.is_between_requests
                 break
         if reader.unparsed or not self._is_reading:
             self._regulate_reading()
+
+    def _shed(self, data: bytes) -> bool:
+        """Refuse a request without the parser, if that is possible."""
+        if not self._is_idle or self._is_ending or self._clients.is_draining:
+            return False
+        if (refusal := self._shedding.refusal_of(data)) is None:
+            return False
+        self._transport.write(refusal)
+        self._deadline_s = self._loop.time() + IDLE_S_MAX
+        return True
 
     def _regulate_reading(self) -> None:
         has_room = len(self._reader.unparsed) <= UNPARSED_BYTES_MAX

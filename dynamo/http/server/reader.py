@@ -42,6 +42,7 @@ class RequestReader:
         arriving: the body of the newest request, unless it is whole. With `error` it never is.
         unparsed: bytes that have to wait; `feed` goes on with them.
         error: why nothing behind `requests` can be read.
+        is_between_requests: whether the parser has seen nothing of the next request.
     """
 
     __slots__ = (
@@ -56,6 +57,7 @@ class RequestReader:
         "_target",
         "arriving",
         "error",
+        "is_between_requests",
         "requests",
         "unparsed",
     )
@@ -66,6 +68,7 @@ class RequestReader:
         self.arriving: ArrivingBody | None = None
         self.unparsed = b""
         self.error: RequestError | None = None
+        self.is_between_requests = True
         self._heads = heads
         self._on_wanted = on_wanted
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
@@ -148,6 +151,9 @@ class RequestReader:
 
     # -- called by the parser --------------------------------------------------------------------
 
+    def on_message_begin(self) -> None:
+        self.is_between_requests = False
+
     def on_url(self, piece: bytes) -> None:
         self._target += piece
 
@@ -207,6 +213,7 @@ class RequestReader:
         self._head_bytes = 0
 
     def on_message_complete(self) -> None:
+        self.is_between_requests = True
         if self.arriving is not None and not self._skipped_framing:
             self.arriving.end()
             self.arriving = None

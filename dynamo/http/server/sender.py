@@ -58,19 +58,12 @@ class Sender:
 
     def send(self, method: str, reply: Reply, lines: str) -> None:
         """Send a whole answer, with `lines` behind its own header lines."""
-        status, body = reply.status, reply.body
-        if status in _BODILESS:
-            head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""
-        else:
-            head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {len(body)}\r\n{lines}\r\n"
-            if method == "HEAD":
-                body = b""
-        encoded = head.encode("utf-8", "surrogateescape")
+        head, body = encoded(method, reply, lines)
         if len(body) > _COPIED_BYTES_MAX:
-            self._write(encoded)
+            self._write(head)
             self._write(body)
         elif not self._transport.is_closing():
-            self._transport.write(encoded + body)
+            self._transport.write(head + body)
 
     async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
         """Send an answer of unknown length. If it is not `chunked`, the connection must end."""
@@ -92,3 +85,13 @@ class Sender:
     def _write(self, data: bytes) -> None:
         if not self._transport.is_closing():
             self._transport.write(data)
+
+
+def encoded(method: str, reply: Reply, lines: str) -> tuple[bytes, bytes]:
+    """The head and the body of an answer, with `lines` behind its own header lines."""
+    status, body = reply.status, reply.body
+    if status in _BODILESS:
+        head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""
+    else:
+        head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {len(body)}\r\n{lines}\r\n"
+    return head.encode("utf-8", "surrogateescape"), b"" if method == "HEAD" else body

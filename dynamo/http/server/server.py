@@ -8,6 +8,7 @@ from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
 from dynamo.http.server.listener import Listener
+from dynamo.http.server.shedding import Shedding
 from dynamo.node.node import Node
 from dynamo.open_files import CLIENTS_MOST, Share
 
@@ -31,6 +32,7 @@ class HttpServer:
         self._clients = clients
         self.dispatcher = Dispatcher(node, self._own_figures())
         self.connections = Clients(clients.connections_max)
+        self._shedding = Shedding(self.dispatcher)
         self._listener = Listener(self._connection, clients.backlog)
 
     def _own_figures(self) -> tuple[Figure, ...]:
@@ -78,7 +80,7 @@ class HttpServer:
         return port
 
     def _connection(self) -> Connection:
-        return Connection(self.dispatcher, self.connections)
+        return Connection(self.dispatcher, self.connections, self._shedding)
 
     async def stop(self) -> None:
         """Take no more connections, answer what was asked on those that are open, and end them."""

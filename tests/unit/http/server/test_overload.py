@@ -185,6 +185,46 @@ async def test_the_rest_of_a_request_that_looks_like_another_is_not_taken_for_on
         assert "x-dynamo-definite" in told.headers  # it was a PUT
 
 
+async def test_a_body_that_looks_like_a_request_is_not_taken_for_one(monkeypatch):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
+        connection = await there.connection(talk)
+        head = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(WHOLE_PUT)}\r\n\r\n"
+        connection.data_received(head.encode())
+        connection.data_received(WHOLE_PUT)
+        assert (await talk.hear()).status == 503
+        assert (await talk.get("/ping")).status == 200
+
+
+async def test_a_refusal_does_not_overtake_the_answer_before_it(monkeypatch):
+    async with busy(monkeypatch, limit=1) as there, connected(there.server) as talk:
+        connection = await there.connection(talk)
+        connection.data_received(f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        connection.data_received(WHOLE_PUT)
+        there.reads.let_go.set()
+        assert (await talk.hear()).status == 404
+
+
+async def test_refusals_wait_for_a_client_that_does_not_read(monkeypatch):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
+        connection = await there.connection(talk)
+        before = there.figure("http_shed")
+        connection.pause_writing()
+        connection.data_received(WHOLE_PUT)
+        assert there.figure("http_shed") == before
+        connection.resume_writing()
+        assert (await talk.hear()).status == 503
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
+async def test_a_refusal_is_the_same_with_and_without_the_parser(monkeypatch, method):
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
+        plain = await talk.ask(method, K)
+        parsed = await talk.ask(method, K, {"X-Note": "ä"})
+        del plain.headers["date"], parsed.headers["date"]
+        assert plain == parsed
+        assert there.figure("http_requests") == there.figure("http_shed") == 2
+
+
 async def test_connections_are_bounded(monkeypatch):
     clients = Share(connections_max=1, backlog=10)
     async with (

@@ -1,0 +1,62 @@
+"""Refuses the plainest requests of an overload without parsing them.
+
+At three times its capacity a node refuses two requests for each one that it serves, so the cost of
+a refusal decides how much is left for serving. A read from a socket is refused here only if it is
+exactly one request. Anything else goes to the parser, and is refused after that.
+"""
+
+import re
+from typing import Final
+
+from dynamo.http.dispatcher import Dispatcher
+from dynamo.http.routes import DATA_PATHS
+from dynamo.http.server.sender import encoded
+
+HEAD_BYTES_MAX: Final = 2048
+
+_HEAD: Final = re.compile(
+    rb"""
+    (GET|HEAD|PUT|POST|DELETE) [ ] (?:%b) [!-~]* [ ] HTTP/1\.1 \r\n
+    (?i:
+        (?! content-length | transfer-encoding | (?:proxy-)?connection | expect | upgrade
+          | x-dynamo-epoch ) (?-i: [\w-]+ : [ -~]* ) \r\n
+      | content-length: [ ] (?(2)(?!)) (\d{1,9}) \r\n  # only once
+      | x-dynamo-epoch: [ ] (\d{1,9}) \r\n
+      | connection: [ ] keep-alive \r\n
+    )*
+    \r\n
+    """
+    % "|".join(DATA_PATHS).encode(),
+    re.VERBOSE,
+)
+
+
+def method_if_plain(data: bytes, epoch: int) -> str | None:
+    """The method, if this is one request for data whose refusal needs no line of its own."""
+    if (head := _HEAD.match(data, 0, HEAD_BYTES_MAX)) is None:
+        return None
+    method, body_bytes, known_epoch = head.groups()
+    if head.end() + int(body_bytes or 0) != len(data) or int(known_epoch or epoch) < epoch:
+        return None
+    return method.decode()
+
+
+class Shedding:
+    """The refusals of one server, ready to be sent."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._lines = ""
+        self._encoded: dict[tuple[str, bytes], bytes] = {}
+
+    def refusal_of(self, data: bytes) -> bytes | None:
+        """The answer to what came between two requests; None if it has to be parsed."""
+        dispatcher = self._dispatcher
+        if (method := method_if_plain(data, dispatcher.epoch)) is None:
+            return None
+        reply, lines = dispatcher.refuse(method), dispatcher.common_lines(None)
+        if lines != self._lines:
+            self._lines, self._encoded = lines, {}
+        if (refusal := self._encoded.get((method, reply.body))) is None:
+            refusal = self._encoded[method, reply.body] = b"".join(encoded(method, reply, lines))
+        return refusal

@@ -1,0 +1,71 @@
+"""Which requests are refused without the parser, and that the parser would frame them alike."""
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from dynamo.http.server.heads import LargeHeads
+from dynamo.http.server.reader import RequestReader
+from dynamo.http.server.shedding import method_if_plain
+
+EPOCH = 7
+
+PLAIN_LINES = ["Accept: */*", "X-Riak-Vclock: a85hYA==", "Connection: Keep-Alive", "X-Empty:"]
+OTHER_LINES = [
+    "Transfer-Encoding: chunked",
+    "transfer-encoding : chunked",
+    "Content-Length:2",
+    "Content-Length: +2",
+    "Content-Length: 2\r\nContent-Length: 0",
+    "Connection: close",
+    "Connection: keep-alive, close",
+    "Proxy-Connection: close",
+    "Expect: 100-continue",
+    "Upgrade: h2c",
+    "X-Note: a\nContent-Length: 2",
+    " folded",
+    "X-Dynamo-Epoch: 6",
+    "X-Long: " + "x" * 3000,
+]
+
+
+def request(lines, body="", start="PUT /buckets/b/keys/k?w=2 HTTP/1.1"):
+    return "\r\n".join([start, "Host: x", *lines, "", body]).encode()
+
+
+def test_what_common_clients_send_is_plain():
+    lines = [*PLAIN_LINES, "content-length: 2", "X-Dynamo-Epoch: 7"]
+    assert method_if_plain(request(lines, "ab"), EPOCH) == "PUT"
+    assert method_if_plain(request([], start="GET /riak/b/k HTTP/1.1"), EPOCH) == "GET"
+
+
+@pytest.mark.parametrize("line", OTHER_LINES, ids=range(len(OTHER_LINES)))
+def test_a_header_that_needs_a_decision_is_left_to_the_parser(line):
+    assert method_if_plain(request([line]), EPOCH) is None
+
+
+@pytest.mark.parametrize("start", ["GET /ping HTTP/1.1", "GET /riak/b/k HTTP/1.0"])
+def test_other_paths_and_versions_are_left_to_the_parser(start):
+    assert method_if_plain(request([], start=start), EPOCH) is None
+
+
+@settings(max_examples=500)
+@given(
+    st.lists(
+        st.sampled_from(PLAIN_LINES)
+        | st.sampled_from(OTHER_LINES)
+        | st.integers(0, 2).map("Content-Length: {}".format)
+        | st.text("a: \r\n\0", max_size=5),
+        max_size=3,
+    ),
+    st.text("a\r\n", max_size=2),
+)
+def test_the_parser_reads_a_plain_request_as_exactly_one(lines, body):
+    data = request(lines, body)
+    if method := method_if_plain(data, EPOCH):
+        reader = RequestReader(LargeHeads(), lambda: None)
+        reader.feed(data)
+        [read] = reader.requests
+        assert (read.method, read.keeps_alive, reader.error) == (method, True, None)
+        assert read.content.read_nowait() == data.partition(b"\r\n\r\n")[2]
+        assert reader.is_between_requests
