@@ -15,7 +15,7 @@ from dynamo.node.calls import Send, call, committed, give
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.pulling import PAGE_KEYS_MAX
+from dynamo.node.pulling import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import DigestsHeld, ReadDigests
 from dynamo.storage.objects import ObjectStore
@@ -25,9 +25,6 @@ from dynamo.storage.trees import Trees
 log = logging.getLogger(__name__)
 
 CHECK_S = 2.0
-
-PAGE_BYTES_MAX = 2**18
-"""A page ends after so many bytes, which are read without a pause."""
 
 
 class Orphans(Part):
