@@ -17,6 +17,7 @@ still have a node in common.
 
 from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import replace
+from functools import lru_cache
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import (
@@ -191,6 +192,7 @@ def _joined(verdicts: list[Verdict]) -> Verdict:
     return Verdict.PENDING if Verdict.PENDING in verdicts else Verdict.MET
 
 
+@lru_cache
 def _write_quorum(quorum: WriteQuorum, nodes: int, most: int) -> WriteQuorum:
     return replace(
         quorum,
@@ -202,6 +204,7 @@ def _write_quorum(quorum: WriteQuorum, nodes: int, most: int) -> WriteQuorum:
     )
 
 
+@lru_cache
 def _read_quorum(quorum: ReadQuorum, nodes: int, most: int) -> ReadQuorum:
     return replace(
         quorum,

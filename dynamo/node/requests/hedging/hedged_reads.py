@@ -13,6 +13,7 @@ import asyncio
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId
+from dynamo.core.joint_quorum import share_of
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.siblings import Siblings
@@ -42,11 +43,14 @@ class Hedging:
     def begin(self, key: bytes, route: Route, quorum: ReadQuorum) -> "HedgedRead | None":
         """Begin a read, unless all nodes have to be asked.
 
-        They have to while the partition moves, with stand-ins, and if the own copy does not count.
+        They have to with stand-ins, and if the own copy does not count.
         """
-        slots, preference, epoch = route.slots, route.preference, route.epoch
-        choice = self._latencies.choose(slots, max(quorum.needed, quorum.pr))
-        if choice is None or preference.sets or preference.newcomers:
+        needed, epoch = max(quorum.needed, quorum.pr), route.epoch
+        if route.preference.sets:
+            choice = self._choose_in_both_sets(route, needed, quorum.n)
+        else:
+            choice = self._latencies.choose(route.slots, needed)
+        if choice is None:
             return None
         read = HedgedRead(self, key, route, quorum, choice)
         source = choice.source
@@ -59,6 +63,14 @@ class Hedging:
         for node in choice.witnesses:
             self._batches.ask(node, key, True, epoch, read)
         return read
+
+    def _choose_in_both_sets(self, route: Route, needed: int, n: int) -> Choice | None:
+        """The nodes that keep a moving partition count twice, so few of them meet both quorums."""
+        if self.env.me in route.preference.newcomers:
+            return None
+        old, new = route.preference.sets
+        needed = max(needed, share_of(needed, max(len(old), len(new)), n))
+        return self._latencies.choose_among(route.slots, needed, old & new)
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement
@@ -124,7 +136,8 @@ class HedgedRead:
         if not self.done.done():
             self.done.set_result(state)
         for node in choice.spares:
-            self._hedging.checks.expect(node, self._key, clock, self._quorum.n)
+            if node not in self._route.preference.newcomers:
+                self._hedging.checks.expect(node, self._key, clock, self._quorum.n)
         return True
 
     def skipped(self, node: NodeId) -> None:

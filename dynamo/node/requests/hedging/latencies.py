@@ -6,7 +6,7 @@ A peer that is quick on average but often stalls is therefore avoided.
 
 from bisect import bisect_left, insort
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import NamedTuple
 
 from dynamo.core.cluster.ring import Slot
@@ -20,6 +20,9 @@ UNKNOWN_S = 0.001
 
 OTHER_ZONE_FACTOR = 2
 """A peer in another zone must be so many times as quick to be preferred."""
+
+SLOW_FACTOR = 2
+"""A read that cannot choose does not rely on a peer that takes so many times as long as another."""
 
 
 class Choice(NamedTuple):
@@ -88,6 +91,25 @@ class Latencies:
             choice = Choice(nodes[0], nodes[1:needed], nodes[needed:])
         self._choices[slots, needed] = choice
         return choice
+
+    def choose_among(
+        self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
+    ) -> Choice | None:
+        """As `choose`, if only some answers count; also None if a slow peer's is needed."""
+        if (free := self.choose(slots, needed)) is None:
+            return None
+        ranked = [free.source, *free.witnesses, *free.spares]
+        chosen = [node for node in ranked if node in counting][:needed]
+        if len(chosen) < needed or any(self._is_slow(node, ranked) for node in chosen):
+            return None
+        source, *witnesses = (node for node in ranked if node in chosen or node == self._me)
+        spares = [node for node, _ in slots if node != source and node not in witnesses]
+        return Choice(source, witnesses, spares)
+
+    def _is_slow(self, node: NodeId, others: list[NodeId]) -> bool:
+        peer = self._peers[node]
+        known_s = [one.p95_s for other in others if (one := self._peers[other]).recent_s]
+        return peer.overdue > 0 or (bool(peer.recent_s) and peer.p95_s > SLOW_FACTOR * min(known_s))
 
     def _rank(self, node: NodeId) -> tuple[bool, float]:
         if node == self._me:

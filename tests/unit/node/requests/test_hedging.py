@@ -49,25 +49,69 @@ async def outcome(replicas, read, held):
     return repr(read.done.exception() or read.done.result())
 
 
+async def check_ends_alike(way, quorum):
+    for copies in product(HELD, repeat=len(way.slots)):
+        held = dict(zip(way.preference.primaries, copies, strict=True))
+        few, every = Replicas(), Replicas()
+        hedged = hedging(few).begin(b"key", way, quorum)
+        of_all = Read(every.around(N5, read_repair=False), b"key", way, quorum)
+        of_all.start()
+        assert await outcome(few, hedged, held) == await outcome(every, of_all, held), held
+
+
 @pytest.mark.parametrize(("r", "pr"), [(1, 0), (2, 0), (3, 0), (1, 2)])
 @pytest.mark.parametrize(
     "how", [{}, {"notfound_ok": False}, {"notfound_ok": False, "basic_quorum": True}]
 )
 async def test_a_hedged_read_ends_like_a_read_of_all(r, pr, how):
     quorum = ReadQuorum(n=3, r=r, pr=pr, **how)
-    for copies in product(HELD, repeat=3):
-        held = dict(zip((N1, N2, N3), copies, strict=True))
-        few, every = Replicas(), Replicas()
-        hedged = hedging(few).begin(b"key", ROUTE, quorum)
-        of_all = Read(every.around(N5, read_repair=False), b"key", ROUTE, quorum)
-        of_all.start()
-        assert await outcome(few, hedged, held) == await outcome(every, of_all, held), held
+    await check_ends_alike(ROUTE, quorum)
+
+
+@pytest.mark.parametrize("r", [1, 2])
+@pytest.mark.parametrize("notfound_ok", [True, False])
+async def test_a_hedged_read_of_a_moving_partition_ends_like_a_read_of_all(r, notfound_ok):
+    quorum = ReadQuorum(n=3, r=r, notfound_ok=notfound_ok)
+    await check_ends_alike(route((), new=(N1, N2, N4)), quorum)
+
+
+async def test_a_read_of_a_moving_partition_asks_those_that_keep_it():
+    replicas = Replicas()
+    hedging(replicas).begin(b"key", route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
+    await replicas.until([N2, N3])
+
+
+@pytest.mark.parametrize("slots", [(), (Slot(N1),)])
+def test_nobody_is_chosen_if_too_few_can_be_reached(slots):
+    assert Latencies(N5, lambda _: "").choose_among(slots, 2, {N1, N2}) is None
+
+
+def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
+    slots = route((), new=(N4, N2, N3)).slots
+    assert Latencies(N1, lambda _: "").choose_among(slots, 2, {N2, N3}) == (N1, [N2, N3], [N4])
+
+
+def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
+    latencies = Latencies(N1, lambda _: "")
+    latencies.answered(N3, 0.002)
+    latencies.overdue(N2)
+    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
+    latencies.answered(N2, 0.003, was_overdue=True)
+    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) == (N1, [N2], [N3])
+    latencies.answered(N2, 0.005)
+    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
 
 
 @pytest.mark.parametrize(
-    "way", [route((), new=(N1, N2, N4)), route((Slot(N1), Slot(N2), Slot(N4, N3)))]
+    "way",
+    [
+        route((), new=(N1, N4, "n6")),
+        route((), new=(N1, N2, N5)),
+        route((), new=(N1, N2, N4, "n6")),
+        route((Slot(N1), Slot(N2), Slot(N4, N3))),
+    ],
 )
-async def test_moving_partitions_and_stand_ins_are_not_hedged(way):
+async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_partition(way):
     assert hedging(Replicas()).begin(b"key", way, ReadQuorum(n=3, r=2)) is None
 
 
