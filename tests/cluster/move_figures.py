@@ -112,7 +112,7 @@ async def main():
     parser.add_argument("--megabytes", type=float, default=1000.0)
     parser.add_argument("--value-bytes", type=int, default=10_000)
     parser.add_argument("--rate", type=float, default=500.0)
-    parser.add_argument("--before-s", type=float, default=20.0)
+    parser.add_argument("--before-s", type=float, default=60.0)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         async with (

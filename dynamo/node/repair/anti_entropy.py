@@ -1,6 +1,6 @@
 """Anti-entropy: compares this node's data with its peers', and repairs differences (Dynamo 4.7).
 
-At an interval, and immediately after a node returns or the ring changes, this node compares its
+At an interval, and immediately after a node returns or a move ends, this node compares its
 hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
 key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
 that hints and read repair have missed, and restores keys whose records are damaged or lost.
@@ -118,11 +118,13 @@ class AntiEntropy(Part):
             await woken(self._wake, self._interval_s)
 
     def _on_placement(self) -> None:
+        if self._view.placement.targets and self._reachable:
+            return  # a move has many epochs, and compares what moves by itself
         self._reachable.clear()
         self._wake.set()
 
     def _add_returned(self) -> None:
-        """Nodes that returned are due immediately; after a change of the ring, all nodes are."""
+        """Nodes that returned are due immediately; after a move, all nodes are."""
         reachable = self._view.reachable & self._view.partners()
         self._due += sorted(reachable - self._reachable - set(self._due))
         self._reachable = reachable
