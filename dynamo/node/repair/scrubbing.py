@@ -42,8 +42,9 @@ Nothing is repaired without trees, and at the pacer's minimum a million keys tak
 ROUND_S_MIN = 86_400.0
 """Minimum duration of a full scan: a day."""
 
+RATE_MIN = 100.0
 RATE_MAX = 500.0
-"""Maximum rows per second of the scan, for disks where a day is not enough: 40 million per day."""
+"""Rows per second of the scan. The maximum takes over 1 % of a core, and reads 40 million a day."""
 
 COALESCE_S = 0.05
 """Time to collect doubts, to check them together: a full disk fails a thousand commits at once."""
@@ -143,15 +144,18 @@ class Scrubbing(Part):
     async def scan(self) -> None:
         """Check everything once, slowly."""
         loop = asyncio.get_running_loop()
+        rate, partition_s = RATE_MIN, ROUND_S_MIN / self._partitions
         for partition in range(self._partitions):
-            due_s = loop.time() + ROUND_S_MIN / self._partitions
+            due_s, rows_before = loop.time() + partition_s, self.rows
             try:
-                await self.scrub(partition, rate_max=RATE_MAX)
+                await self.scrub(partition, rate_max=rate)
             except DynamoError as error:
                 log.warning(
                     "a partition was not scrubbed",
                     extra={"partition": partition, "reason": str(error)},
                 )
+            # Partitions are of one size, so the next is read in half of its time.
+            rate = min(max(rate, 2 * (self.rows - rows_before) / partition_s), RATE_MAX)
             await asyncio.sleep(max(due_s - loop.time(), RETRY_S))
 
     async def scrub(self, partition: int, *, rate_max: float = math.inf) -> None:

@@ -14,6 +14,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
 from dynamo.node.pacing import Pacer
+from dynamo.node.repair import scrubbing
 from dynamo.node.repair.scrubbing import Scrubbing
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
@@ -333,3 +334,22 @@ def test_the_scan_reads_everything_by_itself() -> None:
         assert asyncio.get_running_loop().time() > 86_000
 
     in_loop(scenario, limit_s=100_000)
+
+
+@pytest.mark.parametrize(("round_s", "rate"), [(400, 100), (8, 500)])
+def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate):
+    monkeypatch.setattr(scrubbing, "ROUND_S_MIN", round_s)
+
+    async def most_rows_per_s(_loop):
+        kept = Kept()
+        for number in range(2000):
+            await kept.merge(key(b"k%d" % number), state(A, b"v"))
+        scan, most = asyncio.create_task(kept.scrubbing.scan()), 0
+        while not scan.done():
+            before = kept.scrubbing.rows
+            await asyncio.sleep(1)
+            most = max(most, kept.scrubbing.rows - before)
+        kept.task.cancel()
+        return most
+
+    assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubbing.OBJECTS_AT_ONCE)
