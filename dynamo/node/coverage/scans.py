@@ -30,6 +30,9 @@ from dynamo.rpc.messages import KeysPage, ListKeys, Reply
 
 PAGE_KEYS: Final = 500
 
+CATCH_UP_S: Final = 0.02
+"""The pause before a refused scan asks again with the same placement."""
+
 
 class Merged(NamedTuple):
     """Encoded keys that all scanning replicas have listed.
@@ -158,6 +161,7 @@ class Scan:
         self._tried: set[NodeId] = set()
         self._epoch = coverage.view.ring.epoch
         self._preference = coverage.preference_list(partition)
+        self._refused_epoch: int | None = None
         self._merged_until = b""
         self._woken = asyncio.Event()
 
@@ -191,6 +195,8 @@ class Scan:
             DeadlineExceeded: not in time.
         """
         while not self._is_ready:
+            if not self._replicas and self._refused_epoch == self.coverage.view.ring.epoch:
+                await asyncio.sleep(CATCH_UP_S)
             self._woken.clear()
             self.begin()
             if self._woken.is_set():
@@ -275,6 +281,7 @@ class Scan:
     def _begin_anew(self) -> None:
         """The replicas have changed: ask the new ones for what was not merged yet."""
         self._replicas = []
+        self._refused_epoch = self._epoch
         self._tried.clear()
         self._woken.set()
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import count, islice
@@ -360,3 +361,17 @@ async def test_new_replicas_alone_do_not_meet_pr():
     with pytest.raises(QuorumError) as caught:
         await told(Scan(0, of_all))
     assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
+
+
+async def test_a_scan_pauses_while_its_node_lacks_the_placement_that_replicas_demand():
+    of_all, asked = while_moving(Others({})), []
+
+    def refuse(node, request, timeout_s, on_reply):
+        asked.append(node)
+        asyncio.get_running_loop().call_soon(on_reply, node, to_failed(PlacementPassed("passed")))
+
+    of_all.send = refuse
+    began_s = time.monotonic()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(told(Scan(0, of_all)), 0.1)
+    assert 0 < asked.count(N1) <= 2 + 100 * (time.monotonic() - began_s)
