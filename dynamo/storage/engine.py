@@ -61,7 +61,10 @@ class CommitCounts(NamedTuple):
 
 
 OnCommit = Callable[[StorageError | None], None]
-"""Called once on the event loop: None if the batch is durable, the error if it is not stored."""
+"""Called once on the event loop: None if the batch is durable, or the error.
+
+Reads do not show a batch that failed. It may still be found after a crash.
+"""
 
 KEY_BYTES_MAX = 511
 """LMDB's limit. All engines have it, so that simulations meet it too."""
