@@ -149,7 +149,7 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
         print_json(answer)
     else:
         print_status(now)
-    if wait_s is not None and not _is_settled(now):
+    if wait_s is not None and not now.is_settled:
         raise SystemExit(Exit.UNSETTLED)
 
 
@@ -179,13 +179,9 @@ async def _when_settled(client: Client, wait_s: float) -> JsonObject:
     until_s = clock_s() + wait_s
     while True:
         answer = await client.cluster()
-        if clock_s() >= until_s or _is_settled(checked(answer, MoveStatus)):
+        if clock_s() >= until_s or checked(answer, MoveStatus).is_settled:
             return answer
         await asyncio.sleep(POLL_S)
-
-
-def _is_settled(now: MoveStatus) -> bool:
-    return not now.moves and all(node.state in ("member", "waiting") for node in now.nodes)
 
 
 def _command(urls: Sequence[str], *arguments: str) -> str:

@@ -37,6 +37,8 @@ def print_status(status: MoveStatus) -> None:
         notes.append(("no majority", f"changes need {needed} members, and {reached} answer"))
     if not status.moves and (leaving := ",".join(_in_state(status, "leaving"))):
         notes.append(("leaving", f"{leaving}: until all new replicas have confirmed the copies"))
+        if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
+            notes.append(("", f"no answer from {silent}"))
     if waiting := ",".join(sorted({*status.waiting} - {*_in_state(status, "joining")})):
         notes.append(("not taken in", f"{waiting}: dynamo cluster change --join {waiting}"))
     if shared := status.zones_shared:
@@ -49,7 +51,7 @@ def print_status(status: MoveStatus) -> None:
 def progress(status: MoveStatus) -> str:
     """How far a move is, in one line."""
     if not status.moves:
-        return "nothing moves"
+        return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
     if not status.copies_moving:
         return f"the replicas of {len(status.moves)} partitions are being compared"
     copies = status.copies_done + status.copies_moving

@@ -87,7 +87,7 @@ class Elasticity:
         )
         self.surveys = Surveys(view, send, self._progress)
         proposer = Proposer(view, self.voter, send, publisher, rng)
-        self.plans = Plans(self.surveys, proposer)
+        self.plans = Plans(view, self.surveys, proposer)
         self.parts: list[Part] = [
             self.voter,
             self.copying,

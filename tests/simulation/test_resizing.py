@@ -134,3 +134,21 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
             assert "v" in seen_in(await get(world, "n6", key, ReadQuorum(n=3, r=1))).values
 
     in_world(1, Options(nodes=6), scenario)
+
+
+def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
+    async def change(node):
+        assert (await node.elasticity.plans.status()).is_settled
+        await node.bucket_properties.change(Bucket(b"default", b"b"), {"n_val": 4})
+        return await node.elasticity.plans.status()
+
+    async def scenario(world):
+        await world.start_all()
+        await world.all_well()
+        status = await world.call("n2", change)
+        assert not status.moves
+        assert not status.is_settled
+        await world.all_well()
+        assert (await world.call("n2", lambda node: node.elasticity.plans.status())).is_settled
+
+    in_world(1, Options(nodes=4), scenario)

@@ -76,7 +76,8 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How far the current move is. `copies_moving` are left to make, `copies_done` are made.
 
     `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
-    in one zone although another zone has none.
+    in one zone although another zone has none. `resize_due` says that the placement has yet to
+    follow a changed `n_val` or a new bucket type.
     """
 
     epoch: int
@@ -91,6 +92,13 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     zones_shared: list[int]
     moves: list[Move]
     nodes: list[NodeShare]
+    resize_due: bool = False
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether nothing moves or is about to."""
+        all_stay = all(node.state in ("member", "waiting") for node in self.nodes)
+        return all_stay and not self.moves and not self.resize_due
 
 
 class Preview(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,7 +114,7 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     nodes: list[NodeShare]
 
 
-def status_of(survey: Survey) -> MoveStatus:
+def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     """How far the current move is."""
     placement, told = survey.placement, survey.told
     behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
@@ -132,6 +140,7 @@ def status_of(survey: Survey) -> MoveStatus:
         zones_shared=_zones_shared(placement),
         moves=[_move(placement, partition, len(nodes)) for partition, nodes in behind.items()],
         nodes=_shares_ahead(survey),
+        resize_due=resize_due,
     )
 
 

@@ -14,8 +14,10 @@ import msgspec
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, check_can_decide, planned
+from dynamo.core.moves.due import lacks_counts
 from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
 from dynamo.errors import BadRequest, PlacementPassed
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
@@ -31,7 +33,8 @@ class Plans(Part):
     All methods raise `NotReady` while the cluster has no placement.
     """
 
-    def __init__(self, surveys: Surveys, proposer: Proposer) -> None:
+    def __init__(self, view: ClusterView, surveys: Surveys, proposer: Proposer) -> None:
+        self._view = view
         self._surveys = surveys
         self._proposer = proposer
         self._plans: dict[str, bytes] = {}
@@ -41,7 +44,8 @@ class Plans(Part):
 
     async def status(self) -> MoveStatus:
         """How far the current move is."""
-        return status_of(await self._surveys.take())
+        survey = await self._surveys.take()
+        return status_of(survey, resize_due=lacks_counts(survey.placement, self._view.n_vals))
 
     async def plan(self, changes: Changes) -> Preview:
         """Plan changes. Nothing happens yet.

@@ -1,7 +1,8 @@
-"""What `dynamo up` tells of moves."""
+"""What `dynamo up` and `dynamo cluster status` tell of moves."""
 
 from msgspec.structs import replace
 
+from dynamo.commands.moves_printing import print_status
 from dynamo.commands.up_moves import PROGRESS_S, MoveLines
 from dynamo.core.moves.report import Majority, Move, MoveStatus, NodeShare, Wait
 
@@ -56,3 +57,10 @@ def test_the_end_of_a_move_that_no_report_showed_is_told():
     lines = MoveLines()
     lines.after(BEFORE, 0)
     assert len(lines.after(AFTER, 1)) == 1
+
+
+def test_the_status_names_the_silent_node_that_a_leaver_may_wait_for(capsys):
+    leaver = replace(share("n1", 0, 0), state="leaving")
+    silent = replace(share("n2", 256, 256), bytes_now=None)
+    print_status(replace(AFTER, nodes=[leaver, silent]))
+    assert "n2" in capsys.readouterr().out.strip().splitlines()[-1]
