@@ -22,8 +22,9 @@ from dynamo.storage.engine import Table
 _STEP_KEYS_MAX: Final = 256
 _STEP_BYTES_MAX: Final = 2**19
 
-_PAUSE_STEPS: Final = 2.0
-"""A pause lasts so many times as long as the transaction before it."""
+_PAUSE_STEPS: Final = 8.0
+_PAUSE_S_MAX: Final = 0.05
+"""A pause lasts so many times as long as the transaction before it, up to this limit."""
 
 _LEAD_MIN: Final = 0.25
 """There are no pauses while the checkpoint is less than this share ahead of what writers need."""
@@ -69,7 +70,7 @@ class Checkpoint:
                 for rows in _steps(memtable.rows(table)):
                     began_s = time.monotonic()
                     store.write({table: rows})
-                    pause_s = _PAUSE_STEPS * (time.monotonic() - began_s)
+                    pause_s = min(_PAUSE_STEPS * (time.monotonic() - began_s), _PAUSE_S_MAX)
                     keys += len(rows)
                     with self._progress:
                         self._share = keys / memtable.keys
