@@ -124,7 +124,14 @@ class Copying(Part):
         self._changed.set()
 
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
-        return [node for node in placement.replicas[partition] if node != self._view.me]
+        """The old replicas. Nearly all data comes from the first one.
+
+        That is the one which drops its copy afterwards, and then finds it in the system's cache.
+        A node that leaves is not preferred: it would be the only source of the whole move.
+        """
+        dropping = placement.staying.difference(placement.targets[partition])
+        others = [node for node in placement.replicas[partition] if node != self._view.me]
+        return sorted(others, key=lambda node: node not in dropping)
 
     async def step(self) -> None:
         """Try each partition that is left once, those with the fewest live replicas first."""
