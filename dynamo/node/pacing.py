@@ -1,8 +1,8 @@
 """Limits background work, so that it does not slow down the requests of clients.
 
 Delivering hints, comparing replicas, and moving and repairing keys all need units from the pacer. A
-unit is about one message and its commit: a key, or a page of them. The number of units per second
-is adapted after every window. It depends on the 99th percentile of client latencies in the window,
+unit is about one message and its commit: a key, or a few small ones. The number of units per
+second is adapted after every window. It depends on the 99th percentile of client latencies in it,
 compared with a target (Dynamo 6.5 describes such an admission controller):
 
     p99 above the target    half the rate, or a quarter if p99 is above twice the target
@@ -44,6 +44,7 @@ TARGET_S_MIN = 0.005
 """Shorter latencies only show how the machine schedules processes."""
 
 _QUIET_WEIGHT = 0.2
+_QUIET_FACTOR_MAX = 2  # so that one stall of the disk does not raise the target for long
 _SAMPLES_MAX = 20_000
 _BURST_S = 0.05
 
@@ -174,7 +175,9 @@ class Pacer(Part):
 
     def _learn_quiet(self) -> None:
         known = self.quiet_p99_s or self.p99_s
-        self.quiet_p99_s = known + _QUIET_WEIGHT * (self.p99_s - known)
+        self.quiet_p99_s = known + _QUIET_WEIGHT * (
+            min(self.p99_s, _QUIET_FACTOR_MAX * known) - known
+        )
 
 
 class Allowance:

@@ -22,7 +22,11 @@ from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
 PAGE_BYTES_MAX: Final = 64 * 1024
-"""To merge a page takes the event loop about 1 ms. It counts as one unit of the pacer."""
+"""To merge a page takes the event loop about 1 ms."""
+
+UNIT_BYTES: Final = 16 * 1024
+"""So much is one unit of the pacer, whose lowest rate must not show in the latency of requests:
+it takes the latency at that rate as normal, and permits more on top."""
 
 PAUSE_S_MAX: Final = 10.0
 """The longest pause that a peer can ask for."""
@@ -146,4 +150,9 @@ def _page_in(reply: Reply | DynamoError, request: ReadStates | ReplicaGet) -> St
 
 
 def _units(states: Sequence[bytes]) -> float:
-    return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / PAGE_BYTES_MAX)
+    return page_units(len(states), sum(map(len, states)))
+
+
+def page_units(keys: int, size_bytes: int) -> float:
+    """The units of the pacer for reading or storing so many keys, of this size together."""
+    return max(keys / PAGE_KEYS_MAX, size_bytes / UNIT_BYTES)

@@ -15,7 +15,7 @@ from dynamo.node.calls import Send, call, committed, give
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.pulling import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from dynamo.node.pulling import PAGE_BYTES_MAX, PAGE_KEYS_MAX, page_units
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import DigestsHeld, ReadDigests
 from dynamo.storage.objects import ObjectStore
@@ -121,7 +121,7 @@ class Orphans(Part):
                 if (size_bytes := size_bytes + len(state)) > PAGE_BYTES_MAX:
                     more = True
                     break
-        await self._pacer.admit(max(len(entries) / PAGE_KEYS_MAX, size_bytes / PAGE_BYTES_MAX))
+        await self._pacer.admit(page_units(len(entries), size_bytes))
         return digests, after if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:

@@ -143,6 +143,17 @@ def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
     assert simulate(main) == [TARGET_S_MIN, TARGET_FACTOR * 0.02, 0.1]
 
 
+def test_one_stall_hardly_raises_the_target() -> None:
+    async def main(loop: VirtualLoop) -> float:
+        pacer = _pacer(loop)
+        await _window(pacer, 0.01, works=False)
+        before_s = pacer.target_s
+        await _window(pacer, 1.0, works=False)
+        return pacer.target_s / before_s
+
+    assert simulate(main) < 1.25
+
+
 def test_latencies_at_the_lowest_rate_become_the_new_normal() -> None:
     async def main(loop: VirtualLoop) -> tuple[float, float]:
         pacer = _pacer(loop, p99_s_max=1.0)
