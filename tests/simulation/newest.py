@@ -10,7 +10,8 @@ shown in the end:
     lost      f may stand where w was acknowledged, for each acknowledged w. It may if it is w or
               comes after it; if it ended after w began, as its coordinator may have held w; or if
               its time is not below that of w, or of something that may have replaced w. Where
-              nothing is shown, one of the deletes has to stand there.
+              nothing is shown, one of the deletes has to stand there. Where siblings are shown in
+              the end, so may a delete whose client had seen w: it hides no concurrent value.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -26,6 +27,7 @@ def check_newest(
     *,
     copies_may_go: bool = False,
     changing: Collection[str] = (),
+    with_siblings: Collection[str] = (),
 ) -> list[Violation]:
     """All rules, for all keys.
 
@@ -37,11 +39,14 @@ def check_newest(
         copies_may_go: see `checks.check`.
         changing: keys of buckets that kept siblings for a while: a delete need not have replaced
             there what its client did not see.
+        with_siblings: keys of buckets that show siblings in the end.
     """
     found = []
     for key, (of_key, read, values) in by_key(writes, reads, kept).items():
         history = _Newest(key, of_key, read, values, reads_stay=not copies_may_go)
-        found += history.broken(set(shown.get(key, ())), deletes_all=key not in changing)
+        found += history.broken(
+            set(shown.get(key, ())), deletes_all=key not in changing, shows_all=key in with_siblings
+        )
     return found
 
 
@@ -54,11 +59,11 @@ class _Newest(KeyHistory):
         super().__init__(key, writes, read, final, reads_stay=reads_stay)
         self._tried = [write for write in writes if write.outcome is not Outcome.FAILED]
 
-    def broken(self, shown: set[str], *, deletes_all: bool) -> list[Violation]:
+    def broken(self, shown: set[str], *, deletes_all: bool, shows_all: bool) -> list[Violation]:
         found = self.strangers() + self.failed() + self.resurrected()
-        return found or self._lost(shown, deletes_all=deletes_all)
+        return found or self._lost(shown, deletes_all=deletes_all, shows_all=shows_all)
 
-    def _lost(self, shown: set[str], *, deletes_all: bool) -> list[Violation]:
+    def _lost(self, shown: set[str], *, deletes_all: bool, shows_all: bool) -> list[Violation]:
         standing = [
             write for write in self._tried if (write.value in shown if shown else write.deletes)
         ]
@@ -69,6 +74,8 @@ class _Newest(KeyHistory):
             and ((shown and deletes_all) or not write.deletes)
             and not any(self._may_stand_for(other, write) for other in standing)
         }
+        if shows_all:
+            lost.difference_update(*(self.before[one.value] for one in self._tried if one.deletes))
         return self.violated("lost", lost, f"was acknowledged; in the end {sorted(shown)} is shown")
 
     def _may_stand_for(self, last: Write, write: Write) -> bool:

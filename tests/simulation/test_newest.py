@@ -26,13 +26,14 @@ def delete(name, when, saw="", **options):
     return write(name, when, saw, deletes=True, **options)
 
 
-def rules(writes, shown, kept=None, reads=()):
+def rules(writes, shown, kept=None, reads=(), **options):
     """The rules broken, each with the value (or first word) that it names."""
     violations = check_newest(
         writes,
         [Read(key="k", values=frozenset(read.split())) for read in reads],
         {"k": (shown if kept is None else kept).split()},
         {"k": shown.split()},
+        **options,
     )
     return [(violation.rule, violation.text.split()[0]) for violation in violations]
 
@@ -115,3 +116,17 @@ def test_an_older_delete_takes_no_later_write_away():
 def test_a_failed_write_and_a_strange_one_are_seen_by_nobody():
     assert rules([write("a", 1), write("b", 2, outcome=FAIL)], "b") == [("failed", "b")]
     assert rules([write("a", 1)], "z") == [("stranger", "z")]
+
+
+@pytest.mark.parametrize(
+    ("last", "with_siblings", "broken"),
+    [
+        (delete("d", 3, "b"), ["k"], []),
+        (delete("d", 3, "b"), [], [("lost", "b")]),
+        (delete("d", 3), ["k"], [("lost", "b")]),
+        (delete("d", 3, "b", outcome=FAIL), ["k"], [("lost", "b")]),
+    ],
+)
+def test_an_older_sibling_is_shown_after_the_newer_was_deleted(last, with_siblings, broken):
+    writes = [write("a", 1), write("b", 2), last]
+    assert rules(writes, "a", changing=["k"], with_siblings=with_siblings) == broken

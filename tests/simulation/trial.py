@@ -283,6 +283,7 @@ def _broken_rules(
         shown,
         copies_may_go=may_go,
         changing={name for name in newest if name.startswith(CHANGING)},
+        with_siblings={name for name in newest if policies[name] is Conflicts.SIBLINGS},
     )
 
 
