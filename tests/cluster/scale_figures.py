@@ -27,6 +27,7 @@ from tests.cluster.harness import eventually, free_base_port
 
 FEW_KEYS = 10_000
 VALUE_BYTES = 100
+REST_WINDOWS = 5  # the last writes may still be on their way from the log to LMDB
 
 
 async def load(cluster, keys, *flags, **options):
@@ -117,7 +118,8 @@ async def measure(directory, options):
         await start(node, "a kill")
         await node.stop()
         await start(node, "a stop")
-        await rest(large, options.duration_s)
+        for _ in range(REST_WINDOWS):
+            await rest(large, options.duration_s)
         watching.cancel()
         tell("most memory of a node: {Anon:.0f} MB, and {File:.0f} MB mapped".format(**most_mb))
 
