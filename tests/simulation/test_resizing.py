@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.copies import holders
@@ -152,3 +152,26 @@ def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
         assert (await world.call("n2", lambda node: node.elasticity.plans.status())).is_settled
 
     in_world(1, Options(nodes=4), scenario)
+
+
+def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
+    async def scenario(world):
+        async def resize(n):
+            await world.call("n2", lambda node: node.bucket_properties.change(B, {"n_val": n}))
+            await world.all_well()
+
+        async def listed(node):
+            pages = node.listing.keys(B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600)
+            first = await anext(pages)
+            await resize(4)
+            await resize(1)
+            await until(lambda: all(len(holders(world, key_of(k))) == 1 for k in KEYS), within_s=60)
+            return first + [key async for page in pages for key in page]
+
+        await world.start_all()
+        await resize(5)
+        for key in KEYS:
+            await put(world, "n1", key_of(key), "v", WriteQuorum(n=5, w=5))
+        assert sorted(map(bytes.decode, await world.call("n1", listed))) == sorted(KEYS)
+
+    in_world(1, Options(nodes=5), scenario)

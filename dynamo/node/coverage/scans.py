@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from dynamo.core.cluster.replica_counts import ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.joint_quorum import share_of
@@ -71,6 +72,14 @@ class Coverage:
     replica_timeout_s: float = field(kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
+    _first_count: ReplicaCount | None = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._first_count = self._placed_count()
+
+    def _placed_count(self) -> ReplicaCount | None:
+        placement = self.view.ring.placement
+        return entry_of(placement.counts, self.prefix) if placement else None
 
     def of_keys(self, prefix: bytes) -> "Coverage":
         """The same for all keys that begin with another prefix."""
@@ -101,7 +110,10 @@ class Coverage:
     def preference_list(self, partition: int) -> PreferenceList:
         """The nodes of a partition now."""
         view, n = self.view, self.quorum.n
-        return view.ring.preference_list(partition, n, view.overrides.of(self.prefix, n))
+        # A listing may outlast several changes of n_val, and the overrides know only the last.
+        if (count := self._placed_count()) == self._first_count:
+            count = view.overrides.of(self.prefix, n)
+        return view.ring.preference_list(partition, n, count)
 
     @property
     def remaining_s(self) -> float:
