@@ -156,10 +156,15 @@ class Placement:
         return max((count.n for count in self.counts.values()), default=len(self.replicas[0]))
 
     @cached_property
+    def ns(self) -> Sequence[int]:
+        """The numbers of replicas that keys have now, the lowest first."""
+        counts = self.counts.values()
+        return sorted({min(one) if self.resizing else one.n for one in counts}) or [self.n_max]
+
+    @property
     def n_min(self) -> int:
         """The lowest number of replicas that any key has now."""
-        counts = self.counts.values()
-        return min((min(one) if self.resizing else one.n for one in counts), default=self.n_max)
+        return self.ns[0]
 
     @property
     def is_of_tokens(self) -> bool:

@@ -191,9 +191,12 @@ def without_live_copy(placement: Placement, told: Mapping[NodeId, Progress]) -> 
 
 
 def _holders(placement: Placement, told: Mapping[NodeId, Progress]) -> list[set[NodeId]]:
-    """For each partition, who has the keys with the fewest replicas. Lost disks do not count."""
+    """For each partition, who has the keys with the fewest copies left. Lost disks do not count."""
     refilling = {node for node, said in told.items() if said.refills}
-    return [{*nodes[: placement.n_min]} - refilling for nodes in placement.replicas]
+    return [
+        next((left for n in placement.ns if (left := {*nodes[:n]} - refilling)), set())
+        for nodes in placement.replicas
+    ]
 
 
 def _shares_ahead(survey: Survey) -> list[NodeShare]:

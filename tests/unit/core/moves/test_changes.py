@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.replica_counts import settled
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.transitions import dealt, given_up, switched
 from dynamo.errors import BadRequest
@@ -136,3 +137,11 @@ def test_a_node_needs_room_for_its_share_whatever_one_other_node_holds(held_byte
     needed = 16 * COPY_BYTES
     survey = surveyed(SIX, n1={"held_bytes": held_bytes}, n7={"room_bytes": needed - 1})
     assert refusal(survey, replace={"n2": "n7"}) == ["n7", str(needed), str(needed - 1)]
+
+
+def test_keys_that_went_with_a_disk_do_not_hide_the_loss_of_keys_with_more_replicas():
+    placement = replace(SIX, counts=settled({b"one": 1, b"two": 2, b"three": 3}))
+    wiped, dead, _ = placement.replicas[0]
+    lost = sum(dead == nodes[0] or [*nodes[:2]] == [wiped, dead] for nodes in placement.replicas)
+    survey = surveyed(placement, silent=[dead], **{wiped: {"refills": True}})
+    assert refusal(survey, dead=[dead])[0] == str(lost)
