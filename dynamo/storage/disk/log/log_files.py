@@ -139,11 +139,9 @@ class LogWriter:
         turn = generation % 2
         data = frame(salt, generation, self.end, self._end_before, body)
         end = self.end + len(data)
-        size = end + (BLOCK_BYTES if use_spare else _SPARE_BYTES)
-        if size > self._sizes[turn]:
-            size += _GROWTH_BYTES
-            _write(self._files[turn], bytes(size - self._sizes[turn]), self._sizes[turn])
-            self._sizes[turn] = size
+        self._grow(turn, end + (BLOCK_BYTES if use_spare else _SPARE_BYTES))
+        if not use_spare:  # the disk may be full before the other file gets its first frame
+            self._grow(1 - turn, _SPARE_BYTES)
         _write(self._files[turn], data, self.end)
         self.end = end
 
@@ -151,6 +149,11 @@ class LogWriter:
         """Begin the next generation. It overwrites the one before the current."""
         self.mark = LogMark(self.mark.generation + 1, self.mark.salt)
         self._end_before, self.end = self.end, BLOCK_BYTES
+
+    def _grow(self, turn: int, needed_bytes: int) -> None:
+        if needed_bytes > (size := self._sizes[turn]):
+            _write(self._files[turn], bytes(needed_bytes + _GROWTH_BYTES - size), size)
+            self._sizes[turn] = needed_bytes + _GROWTH_BYTES
 
 
 def _write(file: int, data: bytes, offset: int) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import shutil
 import threading
+from contextlib import closing
 
 import lmdb
 import pytest
@@ -14,6 +15,8 @@ from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
 from dynamo.storage.disk.log import checkpoint
+from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
+from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import Delete, Put, Table
 from tests.cluster.harness import eventually
@@ -205,3 +208,14 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
         await write(engine, [60], size=25_000)
         await engine.close()
     assert await numbers_in(store) == list(range(40, 61))
+
+
+def test_the_first_delete_in_the_second_file_needs_no_room_on_the_disk(store):
+    mark, delete = LogMark(1, bytes(SALT_BYTES)), Delete(OBJECTS, b"k")
+    create_log(store, mark.salt)
+    with closing(LogWriter(store, mark, sync=False)) as log:
+        log.append(encode_body([[Put(OBJECTS, b"k", b"v")]]))
+        log.rotate()
+        with files_of_at_most(min(file.stat().st_size for file in store.glob("log.*"))):
+            log.append(encode_body([[delete]]), use_spare=True)
+    assert read_log(store, mark)[1].frames.batches == [[delete]]
