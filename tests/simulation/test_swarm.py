@@ -11,7 +11,7 @@ from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.plans import draw
 from tests.simulation.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.swarm import Campaign
-from tests.simulation.trial import run
+from tests.simulation.trial import Result, run
 
 pytestmark = pytest.mark.simulation
 
@@ -35,16 +35,26 @@ SOMETIMES = (
     "coord_redirs",
     "commits_failed",
 )
-"""What happens in any minute of the swarm: one that never gets there proves nothing."""
+"""What has to happen in each run of the swarm: one that never gets there proves nothing."""
 
-VIRTUAL_S_MIN = 1800.0
-"""In less than this not everything that happens sometimes need have happened."""
+FURTHER_SEEDS_MAX = 100
+"""Troubles apart, the rarest of these happens in one seed of eight."""
 
 
-def check_holds(seed: int) -> None:
+def check_holds(seed: int) -> Result:
     result = run(seed)
     broken = [str(violation) for violation in result.violations]
     assert not broken, f"{result.trace}\n{result}"
+    return result
+
+
+def next_with_a_chance(after: int, wanted: set[str]) -> int:
+    """The next seed that draws a wanted trouble, if any is wanted. Some are in one seed of 20."""
+    kinds = {name.removeprefix("trouble ") for name in wanted if name.startswith("trouble ")}
+    for seed in range(after + 1, after + 1000):
+        if not kinds or kinds.intersection(draw(seed).troubles.kinds):
+            return seed
+    pytest.fail(f"never drawn: {sorted(kinds)}")
 
 
 def test_the_seed_that_is_asked_for_holds(seed: int | None) -> None:
@@ -63,8 +73,14 @@ def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(
     with capsys.disabled():
         sys.stdout.write(f"\n{campaign}\n")
     assert not campaign.failures, "\n\n".join(campaign.failures)
-    never = [name for name in SOMETIMES if not campaign.seen[name]]
-    assert campaign.virtual_s < VIRTUAL_S_MIN or not never, f"never happened: {never}"
+    never = {name for name in SOMETIMES if not campaign.seen[name]}
+    last = first_seed + campaign.seeds - 1
+    for _ in range(FURTHER_SEEDS_MAX):
+        if not never:
+            break
+        last = next_with_a_chance(last, never)
+        never -= {name for name, count in check_holds(last).seen.items() if count}
+    assert not never, f"never happened: {sorted(never)}"
 
 
 @pytest.mark.parametrize("seed", ["3", "8"])
