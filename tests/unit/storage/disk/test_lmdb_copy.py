@@ -78,9 +78,6 @@ def copy(store, to, *, compact=False):
 def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
     store = tmp_path / "store"
     store.mkdir()
-    with process(WRITER, store):
-        for number in range(10):
-            copy(store, tmp_path / str(number), compact=compact)
 
     async def last_in(path):
         engine = LmdbEngine(path)
@@ -91,9 +88,14 @@ def test_a_copy_of_a_store_at_work_is_of_one_moment(tmp_path, *, compact):
         await engine.close()
         return last
 
-    seen = [asyncio.run(last_in(tmp_path / str(number))) for number in range(10)]
+    seen = []
+    with process(WRITER, store):
+        while len(seen) < 10 or seen[0] == seen[-1]:
+            assert len(seen) < 500, "nothing was written meanwhile"
+            path = tmp_path / str(len(seen))
+            copy(store, path, compact=compact)
+            seen.append(asyncio.run(last_in(path)))
     assert seen == sorted(seen)
-    assert seen[0] < seen[-1], "nothing was written meanwhile"
 
 
 async def test_a_compact_copy_leaves_out_what_holds_nothing(tmp_path):
