@@ -160,9 +160,11 @@ class Observer:
         return None
 
     async def all_equal(self, nodes: Sequence[str]) -> bool:
-        """Whether no hint is kept, and the hash trees of all replicas are equal."""
+        """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
         figures = await self.figures(nodes)
-        if len(figures) < len(nodes) or any(of["hints_held"] for of in figures.values()):
+        # `--node-command` may start a release that does not count orphans.
+        is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
+        if is_left or len(figures) < len(nodes):
             return False
         with suppress(DynamoError):
             report = await self._eyes[nodes[0]].divergence(keys_max=1)

@@ -213,7 +213,7 @@ class Stage(Breaker):
         return True
 
     async def converge(self) -> None:
-        """Wait, with nobody asking, until all replicas are equal and no hint is left."""
+        """Wait, with nobody asking, until all replicas are equal and no other copy is left."""
         self.mark("quiet")
         self.say("waiting until all replicas are equal")
 

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 RUN_S_MAX = 170.0
 
-FAIL, INVALID = 1, 3
+PASS, FAIL, INVALID = 0, 1, 3
 
 PREDICTED = "what was measured is what was predicted"
 LOST = "no acknowledged write is lost"
@@ -76,7 +76,7 @@ def run(toxiproxy_bin: Path, out: Path, *arguments: str) -> tuple[int, dict[str,
     (summary,) = out.glob("*/summary.json")
     rules = json.loads(summary.read_text())["findings"]["rules"]
     broken = {rule["rule"]: rule["verdict"] for rule in rules if rule["verdict"] != "pass"}
-    assert broken, done.stdout[-4000:] + done.stderr[-4000:]
+    sys.stdout.write(done.stdout + done.stderr)  # shown if the test fails
     return done.returncode, broken
 
 
@@ -104,3 +104,8 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     )
     assert status == INVALID, broken
     assert broken.get("the lab's tools were seen to work") == "invalid", broken
+
+
+@pytest.mark.parametrize("experiment", ["growth-in-split", "replaced-node"])
+def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxiproxy_bin, tmp_path):
+    assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})

@@ -353,6 +353,19 @@ async def hold(node: Node, names: Iterable[Key]) -> None:
         assert await stored is None
 
 
+def test_a_node_tells_of_its_orphans_until_the_last_is_dropped():
+    async def scenario(world):
+        await world.start_all()
+        (gauge,) = world.node("n1").maintenance.orphans.figures()
+        names = [key for key in keys(50) if "n1" not in primaries(world.node("n1"), key, 3)]
+        await world.call("n1", lambda node: hold(node, names))
+        assert gauge.read() > 0
+        await until(lambda: gauge.read() == 0, within_s=30)
+        assert not any(world.node("n1").stores.objects.get(encode_key(key)) for key in names)
+
+    in_world(1, FOUR, scenario)
+
+
 def test_orphans_that_one_node_cannot_take_keep_no_others_waiting() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -7,8 +7,9 @@ on, and be the only copy of a write.
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
+from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, Overloaded, PeerError, ProtocolError
 from dynamo.node.calls import Send, call, committed, give
@@ -58,6 +59,15 @@ class Orphans(Part):
 
     def jobs(self) -> Mapping[str, Job]:
         return {"orphans": self.step}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge(
+                "orphan_partitions",
+                "partitions with keys that belong to other nodes and are not dropped yet",
+                lambda: len({partition for partition, _ in self.found()}),
+            )
+        ]
 
     async def step(self) -> None:
         """Look for orphans, and drop those whose primaries can be reached."""

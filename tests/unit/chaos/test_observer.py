@@ -61,7 +61,7 @@ class Nodes:
     def __init__(self) -> None:
         self.doors = {"n1": Door(), "n2": Door()}
         for door in self.doors.values():
-            door.answers["/stats"] = {"hints_held": 0, "node_gets_total": 3}
+            door.answers["/stats"] = {"hints_held": 0, "orphan_partitions": 0, "node_gets_total": 3}
             door.answers["/admin/members"] = members(n1="up", n2="up")
         self.n1, self.n2 = self.doors.values()
 
@@ -193,9 +193,10 @@ async def test_all_is_equal_if_no_hint_is_left_and_all_trees_agree(
     assert await observer.all_equal(["n1", "n2"])
 
 
-async def test_a_hint_that_is_left_has_yet_to_arrive(nodes: Nodes, observer: Observer) -> None:
+@pytest.mark.parametrize("left", ["hints_held", "orphan_partitions"])
+async def test_a_copy_at_another_node_has_yet_to_be_handed_over(nodes, observer, left):
     nodes.compared()
-    nodes.n2.answers["/stats"]["hints_held"] = 1
+    nodes.n2.answers["/stats"][left] = 1
     assert not await observer.all_equal(["n1", "n2"])
 
 
