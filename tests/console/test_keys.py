@@ -132,3 +132,20 @@ async def test_a_stored_value_runs_no_script_in_the_origin_of_the_console(tab, c
         await site.put(str(number), body, content_type=kind)
         assert (await page.goto(f"{tab.url}/buckets/site/keys/{number}")).ok
         assert await page.evaluate("[window.ran, origin]") == [None, "null"]
+
+
+async def test_a_first_value_after_a_delete_replaces_no_unseen_write(tab, client):
+    tab.excused = ["412"]
+    fruit = client.bucket("fruit")
+    await fruit.put("plum", b"old")
+    await fruit.delete("plum")
+    await tab.open("keys/fruit/plum")
+    await tab.shows("is deleted", "h1")
+    await fruit.put("plum", b"unseen")
+    await tab.click("Store as the first value…")
+    async with tab.page.expect_response("**/keys/plum?*"):
+        await tab.click("Store")
+    assert await bodies(fruit, "plum") == [b"unseen"]
+    await fruit.delete("plum")
+    await tab.confirm("Store")
+    assert await bodies(fruit, "plum") == [b""]

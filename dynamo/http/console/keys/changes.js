@@ -65,12 +65,13 @@ export function confirmDelete(target) {
   });
 }
 
-function write({ name, key, onChanged }, request, done) {
-  const seen = key.context ? ["X-Riak-Vclock", key.context] : ["If-None-Match", "*"];
+function write({ name, key, values, onChanged }, request, done) {
+  const headers = [...request.headers];
+  if (key.context) headers.push(["X-Riak-Vclock", key.context]);
+  // In a bucket without siblings, the context of a tombstone does not protect a later write.
+  if (!values.length) headers.push(["If-None-Match", "*"]);
   return {
-    requests: [
-      { ...request, path: `${objectPath(name)}?trace=true`, headers: [...request.headers, seen] },
-    ],
+    requests: [{ ...request, path: `${objectPath(name)}?trace=true`, headers }],
     onDone(response) {
       onChanged();
       const replicas = JSON.parse(response.headers.get("X-Dynamo-Replicas"))?.write?.replicas ?? [];
