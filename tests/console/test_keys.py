@@ -149,3 +149,17 @@ async def test_a_first_value_after_a_delete_replaces_no_unseen_write(tab, client
     await fruit.delete("plum")
     await tab.confirm("Store")
     assert await bodies(fruit, "plum") == [b""]
+
+
+async def test_text_is_not_stored_as_utf_8_under_another_charset(tab, carts):
+    page = tab.page
+    await carts.put("latin", b"cafe", content_type="text/plain; charset=ISO-8859-1")
+    await tab.open("keys/shop/carts/latin")
+    await page.get_by_text("Change or delete it").click()
+    await page.get_by_label("New value").fill("café")
+    await tab.click("Store in place of the old value…")
+    await expect(page.locator("textarea:invalid")).to_be_focused()
+    await page.get_by_label("Content type").fill('text/plain; charset="UTF-8"')
+    await tab.click("Store in place of the old value…")
+    await tab.confirm("Store")
+    assert await bodies(carts, "latin") == ["café".encode()]

@@ -5,7 +5,7 @@ import { many, moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
 import { confirmDelete, confirmStore, inPlace, metadataOf } from "./changes.js";
-import { essence, isJson, isJsonType, opened, union } from "./values.js";
+import { essence, mismatch, opened, union } from "./values.js";
 
 const LINES_MAX = 300;
 
@@ -107,7 +107,8 @@ function form(target, isConflict, mayWrite) {
   const onsubmit = (event) => {
     event.preventDefault();
     const area = event.target.elements.value;
-    area.setCustomValidity(isJsonType(type) && !isJson(text) ? "This is not valid JSON." : "");
+    const isAsStored = text === base?.text && type === base.content_type;
+    area.setCustomValidity(isAsStored ? "" : mismatch(text, type));
     if (area.reportValidity()) confirmStore(target, { body: text, type, base });
   };
   const title = isConflict ? "Settle it" : values.length ? "New value" : "Store a value";

@@ -8,15 +8,24 @@ const INDENT_MAX = 20;
 const opens = (token) => token === "[" || token === "{";
 const closes = (token) => token === "]" || token === "}";
 
-export const isJsonType = (type) => /^application\/([\w.-]+\+)?json\b/i.test(type);
+const isJsonType = (type) => /^application\/([\w.-]+\+)?json\b/i.test(type);
 
-export function isJson(text) {
+function isJson(text) {
   try {
     JSON.parse(text);
     return true;
   } catch {
     return false;
   }
+}
+
+/** Why a text cannot be stored with this content type; empty if it can. */
+export function mismatch(text, type) {
+  if (isJsonType(type) && !isJson(text)) return "This is not valid JSON.";
+  const charset = /;\s*charset\s*=\s*"?([^\s";]+)/i.exec(type)?.[1] ?? "utf-8";
+  if (!/^utf-?8$/i.test(charset) && /\P{ASCII}/u.test(text))
+    return `This text is sent as UTF-8, but its content type says ${charset}.`;
+  return "";
 }
 
 /** A sibling with its `bytes`, its `lines` to show, and its `text` if that can be edited. */
