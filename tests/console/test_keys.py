@@ -163,3 +163,14 @@ async def test_text_is_not_stored_as_utf_8_under_another_charset(tab, carts):
     await tab.click("Store in place of the old value…")
     await tab.confirm("Store")
     assert await bodies(carts, "latin") == ["café".encode()]
+
+
+async def test_the_dialog_lists_each_whole_value_and_repeated_line_that_is_lost(tab, carts):
+    for body in (b"\0a", b"\0b", b"tea\ntea", b"tea\ntea"):
+        await carts.put("twice", body, content_type="text/plain")
+    await tab.open("keys/shop/carts/twice")
+    await tab.page.get_by_label("Settle it").fill("tea")
+    await tab.click("Store in place of all 4…")
+    lost = tab.dialog.get_by_role("listitem")
+    await expect(lost).to_contain_text(["2 bytes", "2 bytes", "tea"])
+    await expect(lost).to_have_count(3)

@@ -4,7 +4,7 @@ import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { listed, many } from "../lib/format.js";
 import { asHeader, encode, label, objectPath } from "../lib/names.js";
-import { essence, linesOf } from "./values.js";
+import { essence, linesOf, occurrences } from "./values.js";
 
 const LOSSES_MAX = 8;
 
@@ -32,21 +32,20 @@ export function confirmStore(target, { body, type, base }) {
     asHeader(text),
   ]);
   const isText = typeof body === "string";
-  const comparable = (lines, pairs) => [
-    ...lines.map(essence),
-    ...pairs.map((pair) => pair.join(": ")),
-  ];
-  const kept = new Set(comparable(isText ? linesOf(body, type) : [], metadata));
-  const lost = values
-    .filter((value) => value.bytes !== body)
-    .flatMap((value) =>
-      value.text == null
-        ? `a whole value of ${many(value.size_bytes, "byte")}, ${value.content_type}`
-        : comparable(value.lines, metadataOf(value)).filter((line) => line && !kept.has(line)),
-    );
+  const comparable = (lines, pairs) =>
+    occurrences([...lines.map(essence), ...pairs.map((pair) => pair.join(": "))]);
+  const kept = new Map(comparable(isText ? linesOf(body, type) : [], metadata));
+  const lostValues = values
+    .filter((value) => value.text == null && value.bytes !== body)
+    .map((value) => `a whole value of ${many(value.size_bytes, "byte")}, ${value.content_type}`);
+  const lostLines = values
+    .filter((value) => value.text != null)
+    .flatMap((value) => comparable(value.lines, metadataOf(value)))
+    .filter(([id, line]) => line && !kept.has(id));
+  const lost = [...lostValues, ...new Map(lostLines).values()];
   confirmChange({
     title: `Store this ${inPlace(values)}?`,
-    explanation: values.length > 0 && [losses([...new Set(lost)]), unseenWrites(key)],
+    explanation: values.length > 0 && [losses(lost), unseenWrites(key)],
     action: "Store",
     ...write(target, { method: "PUT", headers, body }, "Stored"),
   });
@@ -82,7 +81,8 @@ function write({ name, key, values, onChanged }, request, done) {
 }
 
 function losses(lines) {
-  if (!lines.length) return h("p", "Every line that is there now is in the new value, too.");
+  if (!lines.length)
+    return h("p", "The new value has every line, too. Order and indentation are not compared.");
   return [
     h("p", "This will be gone:"),
     h(

@@ -64,6 +64,15 @@ export function linesOf(text, type) {
 /** A line as it is compared with those of other values. */
 export const essence = (line) => line.trim().replace(/,$/, "");
 
+/** Each text as `[id, text]`. The id tells the second occurrence of a text from the first. */
+export function occurrences(texts) {
+  const times = new Map();
+  return texts.map((text) => {
+    times.set(text, (times.get(text) ?? 0) + 1);
+    return [`${times.get(text)} ${text}`, text];
+  });
+}
+
 function indented(json) {
   let depth = 0;
   const spaced = (token, at, tokens) => {
@@ -82,14 +91,7 @@ export function union(values) {
     isJsonType(content_type) && text?.trimStart().startsWith("[") && isJson(text);
   if (values.length < 2 || !values.every(isArray)) return null;
   // An element that a value has twice stays twice.
-  const merged = new Map();
-  for (const { text } of values) {
-    const times = new Map();
-    for (const element of elements(text)) {
-      times.set(element, (times.get(element) ?? 0) + 1);
-      merged.set(`${times.get(element)} ${element}`, element);
-    }
-  }
+  const merged = new Map(values.flatMap(({ text }) => occurrences(elements(text))));
   return indented(`[${[...merged.values()].join(",")}]`);
 }
 
