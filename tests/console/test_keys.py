@@ -174,3 +174,22 @@ async def test_the_dialog_lists_each_whole_value_and_repeated_line_that_is_lost(
     lost = tab.dialog.get_by_role("listitem")
     await expect(lost).to_contain_text(["2 bytes", "2 bytes", "tea"])
     await expect(lost).to_have_count(3)
+
+
+async def test_a_draft_that_is_older_than_its_context_says_so(tab, carts):
+    page, warning = tab.page, tab.dialog.locator(".warn")
+    await carts.put("stale", b"milk\ntea", content_type="text/plain")
+    await tab.open("keys/shop/carts/stale")
+    await page.get_by_text("Change or delete it").click()
+    await page.get_by_label("New value").fill("milk\ntea\nrice")
+    seen = (await carts.get("stale")).context
+    await carts.put("stale", b"milk", content_type="text/plain", context=seen)
+    await tab.open("ring")
+    await tab.open("keys/shop/carts/stale")
+    await page.get_by_text("Change or delete it").click()
+    await tab.click("Store in place of the old value…")
+    await expect(warning).to_be_visible()
+    await tab.confirm("Store")
+    await tab.shows("rice", ".value")
+    await tab.click("Store in place of the old value…")
+    await expect(warning).to_have_count(0)

@@ -4,6 +4,7 @@ import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { listed, many } from "../lib/format.js";
 import { asHeader, encode, label, objectPath } from "../lib/names.js";
+import { sign } from "../lib/widgets.js";
 import { essence, linesOf, occurrences } from "./values.js";
 
 const LOSSES_MAX = 8;
@@ -24,7 +25,7 @@ export function metadataOf({ content_encoding, meta, indexes, links }) {
 }
 
 /** Ask before `body`, a text or the bytes of `base`, is stored with the metadata of `base`. */
-export function confirmStore(target, { body, type, base }) {
+export function confirmStore(target, { body, type, base, isOutdated }) {
   const { key, values } = target;
   const metadata = base ? metadataOf(base) : [];
   const headers = [["Content-Type", type], ...metadata].map(([name, text]) => [
@@ -45,7 +46,11 @@ export function confirmStore(target, { body, type, base }) {
   const lost = [...lostValues, ...new Map(lostLines).values()];
   confirmChange({
     title: `Store this ${inPlace(values)}?`,
-    explanation: values.length > 0 && [losses(lost), unseenWrites(key)],
+    explanation: [
+      isOutdated &&
+        h("p", sign("warn", "The key has changed since you began to edit. This may undo that.")),
+      values.length > 0 && [losses(lost), unseenWrites(key)],
+    ],
     action: "Store",
     ...write(target, { method: "PUT", headers, body }, "Stored"),
   });

@@ -9,7 +9,10 @@ import { essence, mismatch, opened, union } from "./values.js";
 
 const LINES_MAX = 300;
 
-/** What is being written. `base` is the sibling whose metadata it will have. */
+/**
+ * What is being written. `base` is the sibling whose metadata it will have, and `context` is that
+ * of the values it was filled in from.
+ */
 let draft = null;
 
 function draftFor(name, key) {
@@ -22,6 +25,7 @@ function draftFor(name, key) {
   const base = values.find((value) => value.text != null);
   const proposal = {
     base,
+    context: key.context,
     text: merged ?? base?.text ?? "",
     type: base?.content_type ?? "text/plain",
     origin: merged ? "all that any of them has" : base && `value ${siblings.indexOf(base) + 1}`,
@@ -71,7 +75,7 @@ function siblingCard(sibling, number, target, mayWrite) {
   const take = () => {
     if (deleted) return confirmDelete(target);
     if (text == null) return confirmStore(target, { body: bytes, type, base: sibling });
-    edit({ text, type, base: sibling, origin: `value ${number}` });
+    edit({ text, type, base: sibling, context: target.key.context, origin: `value ${number}` });
     document.getElementById("value").focus();
   };
   return h(
@@ -103,20 +107,21 @@ function siblingCard(sibling, number, target, mayWrite) {
 }
 
 function form(target, isConflict, mayWrite) {
-  const { values, text, type, base, origin } = draft;
+  const { values, text, type, base, context, origin } = draft;
+  const isOutdated = context !== target.key.context;
   const onsubmit = (event) => {
     event.preventDefault();
     const area = event.target.elements.value;
     const isAsStored = text === base?.text && type === base.content_type;
     area.setCustomValidity(isAsStored ? "" : mismatch(text, type));
-    if (area.reportValidity()) confirmStore(target, { body: text, type, base });
+    if (area.reportValidity()) confirmStore(target, { body: text, type, base, isOutdated });
   };
   const title = isConflict ? "Settle it" : values.length ? "New value" : "Store a value";
   const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
   const note =
     values.length && !base
       ? "What is stored cannot be edited here, only replaced"
-      : isConflict && origin && `Filled in: ${origin}`;
+      : isConflict && !isOutdated && origin && `Filled in: ${origin}`;
   return h(
     "form.editor",
     { onsubmit },
