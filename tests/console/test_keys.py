@@ -1,10 +1,13 @@
 """Looking into keys and changing them, by clicks."""
 
+import asyncio
 import json
 from urllib.parse import quote
 
 import pytest
 from playwright.async_api import expect
+
+from tests.console.browser import WAIT_MS
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
@@ -193,3 +196,18 @@ async def test_a_draft_that_is_older_than_its_context_says_so(tab, carts):
     await tab.shows("rice", ".value")
     await tab.click("Store in place of the old value…")
     await expect(warning).to_have_count(0)
+
+
+async def test_the_dialog_stays_until_its_write_is_answered(tab):
+    page, held = tab.page, asyncio.Queue()
+    await page.route("**/keys/slow?*", lambda route: held.put_nowait(route))
+    await tab.open("keys/shop/carts/slow")
+    await tab.click("Store as the first value…")
+    await tab.click("Store")
+    write = await asyncio.wait_for(held.get(), WAIT_MS / 1000)
+    for _ in range(3):
+        await page.keyboard.press("Escape")
+    await expect(tab.dialog).to_be_visible()
+    await write.continue_()
+    await tab.shows("has one value", "h1")
+    await expect(tab.dialog).to_be_hidden()

@@ -31,6 +31,7 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
       dialog.querySelector("button").focus();
       return;
     }
+    state.isSending = false;
     dialog.close();
     tell(onDone(response));
   }
@@ -64,6 +65,8 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
   }
 
   dialog.oncancel = () => !state.isSending;
+  // Browsers do not let a page refuse a second Escape.
+  dialog.onclose = () => state.isSending && dialog.showModal();
   dialog.replaceChildren();
   draw();
   dialog.showModal();
