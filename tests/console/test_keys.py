@@ -211,3 +211,9 @@ async def test_the_dialog_stays_until_its_write_is_answered(tab):
     await write.continue_()
     await tab.shows("has one value", "h1")
     await expect(tab.dialog).to_be_hidden()
+
+
+async def test_the_keys_asked_for_most_name_the_silent_nodes(tab):
+    await tab.can("/admin/traffic", {"requests_s": 0, "hot": [], "notable": [], "silent": ["n17"]})
+    await tab.open("keys")
+    await tab.shows("n17")

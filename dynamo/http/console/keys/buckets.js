@@ -5,7 +5,7 @@ import { h, redraw } from "../lib/dom.js";
 import { byName, many } from "../lib/format.js";
 import { readNames, url } from "../lib/http.js";
 import { bucketsPath, keysPath } from "../lib/names.js";
-import { card, heading, keyLink } from "../lib/widgets.js";
+import { card, heading, keyLink, without } from "../lib/widgets.js";
 import { bucketTypes } from "./types.js";
 
 const PAGE = 50;
@@ -74,7 +74,7 @@ function firstKey() {
 }
 
 function hotKeys() {
-  return card("Asked for most", answer("/admin/traffic"), ({ hot }) => [
+  return card("Asked for most", answer("/admin/traffic"), ({ hot, silent }) => [
     heading("Asked for most"),
     hot.length
       ? h(
@@ -82,6 +82,7 @@ function hotKeys() {
           hot.map((name) => h("li", keyLink(name))),
         )
       : h("p.note", "No key stands out."),
+    without(silent),
     h("p.note", "Choose a bucket to see its keys. A list is work for all nodes."),
   ]);
 }
