@@ -64,7 +64,7 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     Short heads share the work on all lines but the `VARYING` ones.
 
     Raises:
-        Unreadable: a header that may occur once occurs twice.
+        Unreadable: a header that may occur once occurs twice, or the body cannot be decoded.
     """
     steady: list[Line] = []
     varying: list[Line] = []
@@ -95,6 +95,9 @@ def cached_fields_of(lines: tuple[Line, ...]) -> Fields:
 
 def _steady_fields(lines: tuple[Line, ...]) -> Fields:
     headers = _with_lines(CIMultiDict(), lines)
+    # The parser accepts `gzip, chunked`, but decodes only the chunks.
+    if headers.get("Transfer-Encoding", "chunked").lower() != "chunked":
+        raise Unreadable("the only supported Transfer-Encoding is chunked")
     return Fields(
         headers,
         Derived(headers),

@@ -73,6 +73,7 @@ def test_requests_are_read_as_they_were_sent_wherever_reads_end(drawn, data):
         b"Content-Length : 1\r\n\r\n",
         b"Transfer-Encoding: gzip\r\n\r\n",
         b"Transfer-Encoding: gzip\r\n" + CHUNKED,
+        b"Transfer-Encoding: gzip, chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n",
         CHUNKED + b"zz\r\n",
         b"host: y\r\n\r\n",
         b"A: b\nContent-Length: 1\r\n\r\n",
