@@ -187,6 +187,8 @@ class RequestReader:
             expects_continue = fields.expects_continue and not is_http_1_0
             body = self.arriving = ArrivingBody(self._on_wanted, expects_continue)
             self._body_left_bytes = fields.content_length or 0
+            if is_http_1_0 and fields.content_length is None:
+                keeps_alive = False  # a proxy may not have understood the chunks (RFC 9112, 6.1)
             if parser.should_upgrade():
                 self._skipped_framing = _framing(lines)
         self.requests.append(

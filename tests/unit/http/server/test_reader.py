@@ -118,3 +118,9 @@ def test_parsing_waits_for_a_body_to_be_read():
     for _ in range(10):
         reader.feed(bytes(BODY_AHEAD_BYTES))
     assert len(request.content.read_nowait()) == BODY_AHEAD_BYTES
+
+
+def test_chunks_from_an_old_client_end_the_connection():
+    head = b"PUT /a HTTP/1.0\r\nConnection: keep-alive\r\n"
+    found, _ = read(head + b"Content-Length: 1\r\n\r\nx", head + CHUNKED + b"0\r\n\r\n")
+    assert [request.keeps_alive for request, _ in found] == [True, False]
