@@ -1,6 +1,7 @@
 """Bodies of requests: read whole, within a time, a size, and a total size of all of them."""
 
 import asyncio
+from io import BytesIO
 from math import inf
 
 from dynamo.errors import Overloaded
@@ -59,20 +60,20 @@ class BodyReader:
             return text(400, "the body ended early\n")._replace(close=True)
 
     async def _collect(self, request: Request) -> bytes | Reply:
-        pieces: list[bytes] = []
+        body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         try:
             while piece := await request.content.readany():
                 size += len(piece)
                 self._reading_bytes += len(piece)
-                pieces.append(piece)
+                body.write(piece)
                 if size > self._body_bytes_max:
                     return self._too_large(size)
                 if self._reading_bytes > self._reading_bytes_max:
                     raise self._overloaded()
         finally:
             self._reading_bytes -= size
-        return b"".join(pieces)
+        return body.getvalue()
 
     def _too_large(self, size: int) -> Reply:
         sentence = f"a body has at most {self._body_bytes_max} bytes, got {size}\n"

@@ -1,4 +1,5 @@
 import asyncio
+import tracemalloc
 
 import pytest
 
@@ -90,3 +91,22 @@ async def test_a_body_without_a_length_is_cut_off_at_the_bound():
     answer = await reading
     assert isinstance(answer, Reply)
     assert (answer.status, answer.close) == (413, True)
+
+
+async def test_a_body_in_tiny_pieces_takes_about_as_much_memory_as_is_counted():
+    size = 100_000
+    pieces = (bytes(2) for _ in range(size // 2))
+
+    class Trickling(Arriving):
+        async def readany(self):
+            return next(pieces, b"")
+
+    reader = BodyReader(body_bytes_max=size, reading_bytes_max=size)
+    tracemalloc.start()
+    try:
+        body = await reader.read(Trickling(size))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert body == bytes(size)
+    assert peak_bytes < 5 * size
