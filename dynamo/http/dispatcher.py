@@ -180,6 +180,9 @@ class Dispatcher:
             return self.error_reply(error, request.method), None
         try:
             reply = await self._router.reply(request)
+            if type(reply) is Reply and len(reply.body) > size:
+                self.large_answers.grow(size, len(reply.body))
+                size = len(reply.body)
         except Exception as error:
             reply = self.error_reply(error, request.method)
         except BaseException:

@@ -66,6 +66,17 @@ class LargeAnswers:
                 raise self.overloaded() from None
             raise
 
+    def grow(self, size: int, new_size: int) -> None:
+        """Enlarge a reservation of `size` bytes, ahead of those that wait.
+
+        Raises:
+            Overloaded: there is no room; `size` bytes stay reserved.
+        """
+        others_bytes = self.reserved_bytes - size
+        if others_bytes and others_bytes + new_size > self._bytes_max:
+            raise self.overloaded()
+        self.reserved_bytes = others_bytes + new_size
+
     def release(self, size: int) -> None:
         """Give back `size` reserved bytes."""
         self.reserved_bytes -= size

@@ -148,3 +148,19 @@ async def test_an_idle_connection_does_not_hold_what_was_sent_on_it():
         finally:
             tracemalloc.stop()
         assert held_bytes < len(BODY) / 4
+
+
+@pytest.mark.parametrize(("others_bytes", "status"), [(0, 200), (50_000, 503)])
+async def test_a_value_that_grew_while_its_read_waited_needs_room_for_all_of_it(
+    node, others_bytes, status
+):
+    async with serving(node) as server, connected(server) as talk, connected(server) as writer:
+        room = server.dispatcher.large_answers = LargeAnswers(200_000)
+        await writer.put(K, bytes(100_000))
+        assert room.reserve(150_000)
+        answer = asyncio.create_task(talk.get(K))
+        await until(lambda: not room.reserve(0))  # it is in line
+        await writer.put(K, bytes(300_000))
+        room.release(150_000 - others_bytes)
+        assert (await answer).status == status
+        await until(lambda: reserved(server) == others_bytes)
