@@ -127,7 +127,8 @@ async def test_a_stored_value_runs_no_script_in_the_origin_of_the_console(tab, c
     page, site, script = tab.page, client.bucket("site"), b"window.ran = true"
     await site.put("js", script, content_type="text/javascript")
     await tab.open("overview")
-    await page.evaluate("import('/buckets/site/keys/js').catch(() => {})")
+    async with page.expect_console_message(lambda said: "/buckets/site/keys/js" in said.text):
+        await page.evaluate("import('/buckets/site/keys/js').catch(() => {})")
     assert await page.evaluate("window.ran") is None
     assert any("/buckets/site/keys/js" in error for error in tab.errors)
     body = b'<svg xmlns="http://www.w3.org/2000/svg"><script>%b</script></svg>' % script
