@@ -30,6 +30,10 @@ IDLE_S_MAX = 75.0
 UNREAD_S_MAX = 1.0
 """How long input that nobody wants is read, so that its sender gets to read the answer."""
 
+HALF_CLOSED_S_MAX = 1.0
+"""How long requests are served after the end of input. The client may be waiting for the answers
+(`nc -N`) or may have gone; TCP does not tell which."""
+
 UNPARSED_BYTES_MAX: Final = 64 * 1024
 """The socket is not read while more than this waits for the parser."""
 
@@ -57,6 +61,7 @@ class Connection(asyncio.Protocol):
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
         self._is_reading = True
+        self._is_half_closed = False
         self._unwanted: ArrivingBody | None = None  # of a request that is answered already
         self._task: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[None] | None = None
@@ -76,6 +81,14 @@ class Connection(asyncio.Protocol):
             return
         self._reader.feed(data)
         self.advance()
+
+    def eof_received(self) -> bool:
+        reader = self._reader
+        has_work = reader.requests or reader.unparsed or (self._is_busy and reader.arriving is None)
+        if has_work and not self._dispatcher.admission.is_closed:
+            self._is_half_closed = True
+            self._close_in(HALF_CLOSED_S_MAX)
+        return self._is_half_closed
 
     def pause_writing(self) -> None:
         self._is_idle = False
@@ -116,6 +129,8 @@ class Connection(asyncio.Protocol):
                 break
             elif reader.error is not None:
                 self._end_with(self._reply_to_unread(reader.error))
+            elif self._is_half_closed:
+                self._end()
             else:
                 self._is_idle = reader.is_between_requests
                 break
@@ -260,7 +275,11 @@ class Connection(asyncio.Protocol):
         """
         self._is_ending = True
         self._reader.close()
-        if not self._transport.is_closing():
+        if self._transport.is_closing():
+            return
+        if self._is_half_closed:
+            self._close()
+        else:
             self._regulate_reading()
             self._close_in(UNREAD_S_MAX)
             with suppress(OSError):  # the client has reset the connection
@@ -273,11 +292,14 @@ class Connection(asyncio.Protocol):
 
     def _on_timer(self) -> None:
         left_s = IDLE_S_MAX if self._is_busy else self._deadline_s - self._loop.time()
-        if left_s > 0:
+        if left_s > 0 and not self._is_half_closed:
             self._close_in(left_s)
         elif self._transport.is_closing():
             self.abort()
         else:
-            self._is_ending = True
-            self._close_in(IDLE_S_MAX)  # for a client that never reads the rest
-            self._transport.close()
+            self._close()
+
+    def _close(self) -> None:
+        self._is_ending = True
+        self._close_in(IDLE_S_MAX)  # for a client that never reads the rest
+        self._transport.close()
