@@ -28,7 +28,10 @@ IDLE_S_MAX = 75.0
 """How long a connection may be idle, or take to send the head of a request."""
 
 UNREAD_S_MAX = 1.0
-"""How long input that nobody wants is read, so that its sender gets to read the answer."""
+"""How long input that nobody wants may pause before the connection is closed."""
+
+LINGER_S_MAX = 30.0
+"""How long such input is read in all. Many clients read the answer only after sending the body."""
 
 HALF_CLOSED_S_MAX = 1.0
 """How long requests are served after the end of input. The client may be waiting for the answers
@@ -63,6 +66,7 @@ class Connection(asyncio.Protocol):
         self._is_reading = True
         self._is_half_closed = False
         self._unwanted: ArrivingBody | None = None  # of a request that is answered already
+        self._linger_until_s: float | None = None  # set while input is dropped
         self._task: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[None] | None = None
         self._deadline_s = self._loop.time() + IDLE_S_MAX
@@ -79,6 +83,8 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._dispatcher.admission.is_closed and self._shed(data):
             return
+        if self._linger_until_s is not None and data:
+            self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
         self._reader.feed(data)
         self.advance()
 
@@ -231,7 +237,7 @@ class Connection(asyncio.Protocol):
             self._deadline_s = self._loop.time() + IDLE_S_MAX
         else:
             self._unwanted = self._reader.arriving
-            self._close_in(UNREAD_S_MAX)
+            self._linger()
 
     def _reply_to_unread(self, error: RequestError) -> Reply:
         if not isinstance(error, Unreadable):
@@ -254,7 +260,7 @@ class Connection(asyncio.Protocol):
             self._reader.feed(b"")
             body.read_nowait()
         if body.is_eof():
-            self._unwanted = None
+            self._unwanted = self._linger_until_s = None
             self._deadline_s = self._loop.time() + IDLE_S_MAX
         return body.is_eof()
 
@@ -281,9 +287,13 @@ class Connection(asyncio.Protocol):
             self._close()
         else:
             self._regulate_reading()
-            self._close_in(UNREAD_S_MAX)
+            self._linger()
             with suppress(OSError):  # the client has reset the connection
                 self._transport.write_eof()
+
+    def _linger(self) -> None:
+        self._linger_until_s = self._loop.time() + LINGER_S_MAX
+        self._close_in(UNREAD_S_MAX)
 
     def _close_in(self, delay_s: float) -> None:
         self._timer.cancel()

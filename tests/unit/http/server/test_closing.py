@@ -1,10 +1,12 @@
 """A client gets its answer although one direction of the connection ends early."""
 
+import asyncio
+
 import pytest
 
 from dynamo.http.server import connection
 from tests.unit.http.nodes import HeldReads, running, until
-from tests.unit.http.talk import talking
+from tests.unit.http.talk import connected, serving, talking
 
 K = "/buckets/b/keys/k"
 GET = f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode()
@@ -53,3 +55,24 @@ async def test_an_overloaded_node_does_not_work_for_a_half_closed_client():
         await until(lambda: reads.waiting)
         talk.writer.write_eof()
         await until(lambda: reads.cancelled)
+
+
+@pytest.mark.parametrize(("query", "status"), [("?w=x", 400), ("", 413)])
+@pytest.mark.parametrize(("piece", "open_s"), [(b"x", 2000), (b"", 800)], ids=["slow", "silent"])
+async def test_a_refused_body_is_read_while_it_keeps_coming_but_not_for_ever(
+    node, monkeypatch, query, status, piece, open_s
+):
+    monkeypatch.setattr(connection, "LINGER_S_MAX", 1900.0)
+    loop = asyncio.get_running_loop()
+    clock_s, skipped_s = loop.time, 0
+    monkeypatch.setattr(loop, "time", lambda: clock_s() + skipped_s)
+    async with serving(node) as server, connected(server) as talk:
+        headers = {"Content-Type": "a/b", "Content-Length": 2**30}
+        assert (await talk.ask("PUT", K + query, headers)).status == status
+        [client] = server.connections.open
+        while server.connections.open and skipped_s <= open_s:
+            client.data_received(piece)
+            skipped_s += 400
+            for _ in range(5):  # turns of the loop, for the timer and the close
+                await asyncio.sleep(0)
+        assert skipped_s == open_s
