@@ -12,11 +12,19 @@ from dynamo.core.figures import named
 from dynamo.errors import Overloaded
 from dynamo.http.flow import large_answers
 from dynamo.http.flow.large_answers import LargeAnswers
+from dynamo.http.server import connection
 from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import connected, serving
 
 K = "/buckets/b/keys/k"
 BODY = bytes(2**24)
+
+
+@pytest.fixture(autouse=True)
+def _deadlines(monkeypatch):
+    """A read stays in line until it has room or its client leaves."""
+    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 600.0)
+    monkeypatch.setattr(connection, "HALF_CLOSED_S_MAX", 0.0)
 
 
 @asynccontextmanager
@@ -115,7 +123,7 @@ async def test_an_answer_larger_than_the_bound_goes_alone():
 
 
 async def test_waits_that_end_in_the_same_moment_leave_nothing_reserved(monkeypatch):
-    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
+    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.0)  # both end in the next turn
     answers = LargeAnswers(100)
     assert answers.reserve(80)
     ends = await asyncio.gather(answers.wait(90), answers.wait(20), return_exceptions=True)

@@ -17,9 +17,9 @@ READ_BYTES_MAX = 256 * 1024
 
 
 @pytest.fixture(autouse=True)
-def _impatient(monkeypatch):
-    """Nobody waits here for the rest of a request that is answered already."""
-    monkeypatch.setattr(connection, "UNREAD_S_MAX", 0.01)
+def _patient(monkeypatch):
+    """The rest of a request that is answered already may come late."""
+    monkeypatch.setattr(connection, "UNREAD_S_MAX", 600.0)
 
 
 def lines(size, name="X-Riak-Meta-M"):

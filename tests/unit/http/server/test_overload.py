@@ -61,7 +61,8 @@ class Busy:
 async def busy(monkeypatch, *, limit, clients=CLIENTS_MOST):
     """A server that takes `limit` requests at once."""
     monkeypatch.setattr(dispatcher, "BEAT_S", 3600.0)  # the limit stays as the test sets it
-    monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 0.01)
+    monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 600.0)  # a refused body may come late
+    monkeypatch.setattr(connection_module, "HALF_CLOSED_S_MAX", 0.01)
     async with running() as node, serving(node, clients=clients) as server:
         there = Busy(server, HeldReads(node), limit)
         try:
@@ -120,7 +121,7 @@ async def test_no_more_are_let_in_than_fit_however_many_come_at_once(
         for _, writer in talks:
             writer.write(f"GET {K} HTTP/1.1\r\nHost: x:1\r\n\r\n".encode())
         await until(lambda: there.figure("http_shed") == 15)
-        assert there.reads.waiting == 5
+        await until(lambda: there.reads.waiting == 5)
         assert there.figure("http_requests_in_flight") == 5
         for _, writer in talks:
             writer.close()
@@ -128,25 +129,21 @@ async def test_no_more_are_let_in_than_fit_however_many_come_at_once(
 
 @pytest.mark.parametrize("split", range(1, len(WHOLE_PUT), 7))
 async def test_a_request_that_comes_in_two_reads_is_refused_as_one(monkeypatch, split):
-    async with busy(monkeypatch, limit=0) as there:
-        # The second half may come late on a busy machine, and is read all the same.
-        monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 10.0)
-        async with connected(there.server) as talk:
-            for _ in range(2):
-                talk.writer.write(WHOLE_PUT[:split])
-                await until(lambda: there.figure("http_connections") == 1)
-                await asyncio.sleep(0.005)  # as a rule the server reads these two apart
-                talk.writer.write(WHOLE_PUT[split:])
-                assert (await talk.hear()).status == 503
-            talk.writer.write(WHOLE_PUT * 3)
-            for _ in range(3):
-                assert (await talk.hear()).status == 503
-            talk.writer.write(WHOLE_PUT)
+    async with busy(monkeypatch, limit=0) as there, connected(there.server) as talk:
+        connection = await there.connection(talk)
+        for _ in range(2):
+            connection.data_received(WHOLE_PUT[:split])
+            connection.data_received(WHOLE_PUT[split:])
             assert (await talk.hear()).status == 503
-            there.open()
-            talk.writer.write(WHOLE_PUT)
-            assert (await talk.hear()).status == 204
-            assert there.figure("http_requests_in_flight") == 0
+        talk.writer.write(WHOLE_PUT * 3)
+        for _ in range(3):
+            assert (await talk.hear()).status == 503
+        talk.writer.write(WHOLE_PUT)
+        assert (await talk.hear()).status == 503
+        there.open()
+        talk.writer.write(WHOLE_PUT)
+        assert (await talk.hear()).status == 204
+        assert there.figure("http_requests_in_flight") == 0
 
 
 async def test_nobody_works_for_a_client_that_has_gone(monkeypatch):
@@ -164,6 +161,7 @@ async def test_a_client_that_goes_before_its_request_begins_leaves_no_trace(
         connection = await there.connection(talk)
         connection.data_received(WHOLE_PUT)
         assert there.figure("http_requests_in_flight") == 1
+        connection.abort()
         connection.connection_lost(None)
         assert there.figure("http_requests_in_flight") == 0
         await asyncio.sleep(0)
@@ -245,12 +243,16 @@ async def test_connections_are_bounded(monkeypatch):
 async def test_a_named_timeout_runs_while_the_body_comes(node, talk, monkeypatch):
     put = AsyncMock(wraps=node.coordinator.put)
     monkeypatch.setattr(node.coordinator, "put", put)
-    head = f"PUT {K}?timeout=5000 HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
-    talk.writer.write(f"{head}Content-Length: 2\r\n\r\nx".encode())
-    await asyncio.sleep(0.05)
+    loop = asyncio.get_running_loop()
+    clock_s, skipped_s = loop.time, 0
+    monkeypatch.setattr(loop, "time", lambda: clock_s() + skipped_s)
+    head = f"PUT {K}?timeout=60000 HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
+    talk.writer.write(f"{head}Expect: 100-continue\r\nContent-Length: 1\r\n\r\n".encode())
+    assert (await talk.hear()).status == 100
+    skipped_s = 1
     talk.writer.write(b"x")
     assert (await talk.hear()).status == 204
-    assert 0 < put.await_args.kwargs["timeout_s"] < 4.99
+    assert 0 < put.await_args.kwargs["timeout_s"] <= 59
 
 
 async def test_a_body_that_takes_longer_than_the_named_timeout_is_not_waited_for(talk, monkeypatch):

@@ -19,9 +19,9 @@ UNFINISHED = f"{HEAD}Content-Length: 9\r\n\r\nx".encode()
 
 
 @pytest.fixture(autouse=True)
-def _impatient(monkeypatch):
-    """Nobody waits here for the rest of a body that nobody wants."""
-    monkeypatch.setattr(connection, "UNREAD_S_MAX", 0.01)
+def _patient(monkeypatch):
+    """The rest of a request that is answered already may come late."""
+    monkeypatch.setattr(connection, "UNREAD_S_MAX", 600.0)
 
 
 # -- which handler -------------------------------------------------------------------------------
@@ -193,8 +193,7 @@ async def test_a_client_that_waits_is_not_asked_for_a_body_nobody_wants(talk):
     assert (told.status, told.headers["connection"]) == (400, "close")
 
 
-async def test_a_large_body_that_nobody_wants_is_skipped(talk, monkeypatch):
-    monkeypatch.setattr(connection, "UNREAD_S_MAX", 600.0)
+async def test_a_large_body_that_nobody_wants_is_skipped(talk):
     assert (await talk.put(f"{K}?w=x", bytes(3_000_000))).status == 400
     assert (await talk.get(K)).status == 404
 
@@ -362,6 +361,8 @@ async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch)
         assert await idle.reader.read() == b""
         reads.let_go.set()
         assert (await waiting).status == 404
+        idle.writer.close()
+        talk.writer.close()
         await stopping
 
 
@@ -377,11 +378,11 @@ async def test_a_request_that_does_not_end_is_cut_off(node, monkeypatch):
     assert reads.cancelled == 1
 
 
-async def test_an_idle_connection_is_closed(node, monkeypatch):
-    monkeypatch.setattr(connection, "IDLE_S_MAX", 0.02)
-    async with talking(node) as talk:
-        await talk.get("/ping")
-        assert await talk.reader.read() == b""
-    async with talking(node) as talk:
-        talk.writer.write(b"GET /ping HTTP/1.1\r\nHo")
-        assert await talk.reader.read() == b""
+@pytest.mark.parametrize("rest", [b"", b"GET /ping HTTP/1.1\r\nHo"])
+async def test_an_idle_connection_is_closed(talk, monkeypatch, rest):
+    talk.writer.write(b"GET /ping HTTP/1.1\r\nHost: x\r\n\r\n" + rest)
+    assert (await talk.hear()).status == 200
+    loop = asyncio.get_running_loop()
+    clock_s = loop.time
+    monkeypatch.setattr(loop, "time", lambda: clock_s() + connection.IDLE_S_MAX)
+    assert await talk.reader.read() == b""
