@@ -61,6 +61,8 @@ class TrafficLog:
     def on_notable(self, request: Notable) -> None:
         """Keep a slow or failed request."""
         error = None if request.error is None else str(request.error)[:_ERROR_CHARS_MAX]
+        if request.error is not None and request.kind != "get" and not request.error.definite:
+            error = f"{error}; the write may have taken effect"
         took_ms = round(1000 * request.duration_s, 3)
         kept = _Kept(self._clock_s(), request.key, request.kind, took_ms, error, request.receipt)
         (self._slow if error is None else self._failed).append(kept)

@@ -1,0 +1,20 @@
+"""What a node tells of its failed requests."""
+
+import pytest
+
+from dynamo.core.ids import Key
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.reports.traffic_log import TrafficLog
+from dynamo.node.requests.notable import notable
+
+
+@pytest.mark.parametrize(
+    ("kind", "definite", "is_open"),
+    [("put", False, True), ("delete", False, True), ("put", True, False), ("get", False, False)],
+)
+def test_a_failed_write_says_if_it_may_have_taken_effect(kind, definite, is_open):
+    log, error = TrafficLog(lambda: 0.0), DeadlineExceeded(definite=definite)
+    log.on_notable(notable(Key(b"default", b"b", b"k"), kind, 1.0, error, None))
+    (told,) = log.report().notable
+    assert told.error.startswith(str(error))
+    assert (told.error != str(error)) is is_open
