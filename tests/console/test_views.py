@@ -30,8 +30,9 @@ async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, clust
     await tab.shows("no authentication", "footer")
     await tab.page.get_by_text("seen from").click()
     await tab.page.get_by_role("link", name="open n2").click()
-    tab.url, tab.requests = cluster.urls[1], []
     await tab.shows("seen from n2", "header")
+    tab.requests = [sent for sent in tab.requests if not sent.url.startswith(f"{tab.url}/")]
+    tab.url = cluster.urls[1]
 
 
 async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
