@@ -10,7 +10,7 @@ from dynamo.http.reply import STATUS_LINES, Reply, Stream
 log = logging.getLogger(__name__)
 
 SEND_S_MAX = 60.0
-"""How long a client may leave a piece of an answer unread before it is disconnected."""
+"""How long a client may take to read an answer, or a piece of a streamed one."""
 
 _COPIED_BYTES_MAX: Final = 64 * 1024  # up to here one write is cheaper than two
 
