@@ -16,6 +16,11 @@ from tests.simulation.history import History
 from tests.simulation.world import World
 
 
+def primaries_anywhere(world: World, key: str, n: int) -> set[NodeId]:
+    """The primaries of a key by any placement that a node uses now."""
+    return {name for one in world.running() for name in primaries(one, key_of(key), n)}
+
+
 def check_copies(
     world: World,
     history: History,
@@ -24,6 +29,7 @@ def check_copies(
     node: NodeId,
     *,
     keeps_all: bool,
+    primaries_before: set[NodeId],
 ) -> str:
     """How an acknowledgement is wrong that `node` gave just now; "" if it is not.
 
@@ -36,8 +42,8 @@ def check_copies(
         return ""  # It died with its last word, and whom it took for primaries is gone with it.
     if not keeps_all and history.replaceable(key, write.value):
         return ""
-    # The coordinator may have known another placement than the node that was asked.
-    wanted = {name for one in world.running() for name in primaries(one, key_of(key), quorum.n)}
+    # The placement may have changed while the replicas were flushing the write.
+    wanted = primaries_before | primaries_anywhere(world, key, quorum.n)
     at_primaries, elsewhere = 0, 0
     states = held(world, key_of(key))
     for name, machine in world.machines.items():

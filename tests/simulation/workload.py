@@ -18,7 +18,12 @@ from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
-from tests.simulation.acknowledged import check_copies, check_piles, replaced_by_next
+from tests.simulation.acknowledged import (
+    check_copies,
+    check_piles,
+    primaries_anywhere,
+    replaced_by_next,
+)
 from tests.simulation.asking import Seen, delete, get, key_of, put, seen_in
 from tests.simulation.checks import Outcome, Violation
 from tests.simulation.history import Due, History
@@ -199,11 +204,12 @@ class Client:
         replaced = frozenset[str]()
         if seen is None and terms.conflicts is not Conflicts.SIBLINGS:
             replaced = replaced_by_next(self._world, key, quorum, node)
+        before = primaries_anywhere(self._world, key, terms.write.n)
         outcome, written = await self._outcome(what, node, work)
         self._history.ended(number, outcome, quorum)
         if written is not None:
             self._note(f"{what}: {outcome.value} acks={written.acks}")
-            self._check_acknowledged(number, terms, node)
+            self._check_acknowledged(number, terms, node, before)
             if replaced and (
                 wrong := check_piles(self._world, self._history.write(number), replaced)
             ):
@@ -245,6 +251,7 @@ class Client:
             timeout_s=timeout_s,
             overhear=overhear,
         )
+        before = primaries_anywhere(self._world, key, terms.write.n)
         outcome, deleted = await self._outcome(what, node, work)
         if not numbers:
             return  # Its read failed, or is still under way: nothing was written on its behalf.
@@ -253,7 +260,7 @@ class Client:
         # Where nothing was there nothing was written, which is as if it had failed.
         history.ended(numbers[0], Outcome.FAILED if deleted is False else outcome, write)
         if deleted:
-            self._check_acknowledged(numbers[0], terms, node)
+            self._check_acknowledged(numbers[0], terms, node, before)
 
     async def _outcome(
         self, what: str, node: NodeId, work: Coroutine[Any, Any, T]
@@ -270,7 +277,9 @@ class Client:
             self._note(f"{what}: {outcome.value} {error!r}")
         return outcome, None
 
-    def _check_acknowledged(self, number: int, terms: _Terms, node: NodeId) -> None:
+    def _check_acknowledged(
+        self, number: int, terms: _Terms, node: NodeId, before: set[NodeId]
+    ) -> None:
         write = self._history.write(number)
         wrong = check_copies(
             self._world,
@@ -279,6 +288,7 @@ class Client:
             terms.write,
             node,
             keeps_all=terms.keeps_all,
+            primaries_before=before,
         )
         if wrong:
             self._violated("copies", write.key, wrong)
