@@ -17,6 +17,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import (
+    DeadlineExceeded,
     DynamoError,
     PlacementPassed,
     QuorumError,
@@ -29,7 +30,7 @@ from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.forwarding import Written
 from dynamo.node.requests.hedging.hedged_reads import HedgedRead, Hedging
 from dynamo.node.requests.notable import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
-from dynamo.node.requests.reads import Read, ReadReport
+from dynamo.node.requests.reads import CopyRemoved, Read, ReadReport
 from dynamo.node.requests.replica import Replica
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.version_generator import VersionGenerator
@@ -125,6 +126,9 @@ class Coordinator:
                 try:
                     state = await read.done
                     break
+                except CopyRemoved:
+                    if self._clock_s() >= until_s:
+                        raise DeadlineExceeded(definite=True) from None
                 except PlacementPassed:
                     await catch_up(self._epochs, route, until_s)
                 finally:

@@ -48,6 +48,13 @@ OBJECT_WAIT_S = 0.02
 """How long a read with its quorum waits for the object before it asks another replica for it."""
 
 
+class CopyRemoved(Exception):
+    """A node has shown a clock and then held nothing: it collected a tombstone or delivered a hint.
+
+    It has not failed, but its copy may have moved to a node that had answered before.
+    """
+
+
 class ReadReport:
     """Facts about a read besides the state it found.
 
@@ -67,7 +74,7 @@ class Read:
 
     Attributes:
         done: gets the merged state of all nodes that answered, or the error. After
-            `PlacementPassed` the read has to be made anew.
+            `PlacementPassed` or `CopyRemoved` the read has to be made anew.
     """
 
     def __init__(
@@ -269,7 +276,10 @@ class Read:
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
         self._fetching.discard(node)
-        if not self._record(node, reply, whole=True):
+        clock = self._record(node, reply, whole=True)
+        if clock == MISSING and not self.done.done():
+            self.done.set_exception(CopyRemoved())
+        if not clock:
             del self._copies.clocks[node]
             self._replies[node] = reply, self._env.stopwatch_s()
             if node not in self._incomplete:

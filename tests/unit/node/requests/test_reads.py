@@ -11,7 +11,7 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, PeerLost
-from dynamo.node.requests.reads import Read
+from dynamo.node.requests.reads import CopyRemoved, Read
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import MISSING, Done, Held, ReplicaGet, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
@@ -212,6 +212,16 @@ async def test_replica_that_is_lost_before_it_hands_over_its_object_no_longer_co
     assert not read.done.done()
     replicas.answer(N3, _version(OLD))
     assert await read.done == OLD
+
+
+async def test_a_copy_that_is_removed_before_it_is_fetched_has_the_read_made_anew():
+    replicas = Replicas()
+    read = _read(replicas)
+    read.start()
+    replicas.answer(N1, _whole(OLD))
+    replicas.answer(N2, _version(NEW))
+    replicas.answer(N2, Held(MISSING))
+    assert isinstance(read.done.exception(), CopyRemoved)
 
 
 async def test_object_that_does_not_come_is_fetched_from_another_replica() -> None:
