@@ -22,11 +22,18 @@ from typing import Protocol
 import msgspec
 
 from dynamo.core.actors import Minter
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings, supersedes
+from dynamo.core.codec import (
+    clock_of,
+    decode_siblings,
+    encode_siblings,
+    only_tombstones,
+    supersedes,
+)
 from dynamo.core.conflicts import is_live
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import StorageError
+from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import seal
@@ -100,6 +107,7 @@ class ObjectStore(ObjectReader):
         self._minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
         self._companions = companions
         self._pending: dict[bytes, _Pending] = {}
+        self._collected = RecentlyCollected()
 
     def _in_doubt(self, place: bytes) -> None:
         """A state is gone or an older one is back, so dots that were minted may be unknown here."""
@@ -135,6 +143,8 @@ class ObjectStore(ObjectReader):
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
         """Merge a state from another replica; `on_done` is called once the result is durable.
 
+        A tombstone that was just collected here is not stored again.
+
         Raises:
             CodecError: `incoming` or `key` does not decode; nothing was stored.
             Overloaded: too much waits for the disk; nothing was stored.
@@ -145,7 +155,7 @@ class ObjectStore(ObjectReader):
         if held and supersedes(incoming, held):
             self._store(place, key, held, incoming, on_done)
             return
-        if clock_of(held) == clock_of(incoming):
+        if clock_of(held) == clock_of(incoming) or (not held and self._is_collected(key, incoming)):
             self._follow(place, on_done)
             return
         # Decoded even if it is stored as it came: a state or key that does not decode now never
@@ -215,6 +225,16 @@ class ObjectStore(ObjectReader):
         else:
             self._follow(place, on_done)
         return is_expected
+
+    def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
+        """Like `forget`, for a tombstone that all replicas are about to forget."""
+        if self.forget(key, tombstone, on_done):
+            self._collected.add(key, tombstone, asyncio.get_running_loop().time())
+
+    def _is_collected(self, key: bytes, state: bytes) -> bool:
+        return only_tombstones(state) and self._collected.has(
+            key, state, asyncio.get_running_loop().time()
+        )
 
     # -- commits ---------------------------------------------------------------------------------
 

@@ -101,6 +101,26 @@ def test_a_key_deleted_everywhere_is_forgotten_everywhere_and_its_space_is_free(
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.parametrize("repair", ["read repair", "anti-entropy"])
+def test_repair_does_not_return_a_tombstone_to_the_replicas_that_forget_it_first(repair):
+    async def scenario(world):
+        await world.start_all()
+        await put_and_delete(world, "n1")
+        async with asyncio.timeout(COLLECTED_S):
+            while holders(world, KEY):
+                if repair == "read repair":
+                    assert not await values(world, "n1")
+                await asyncio.sleep(0.03)
+        await asyncio.sleep(NOTICED_S)
+        assert not holders(world, KEY)
+        assert world.counted()["tombstones_collected"] == 1
+
+    settings = replace(
+        HASTY.settings, anti_entropy=repair == "anti-entropy", anti_entropy_interval_s=0.05
+    )
+    in_world(1, replace(HASTY, commit_s=(0.3, 0.4), settings=settings), scenario)
+
+
 def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -213,7 +213,7 @@ class TombstoneAnswers(Part):
                 return True
             if digest_of(state) != digest or not only_tombstones(state):
                 return False
-            self._objects.forget(key, state, lambda error: ended(key, error))
+            self._objects.collect(key, state, lambda error: ended(key, error))
         except DynamoError:  # the collector asks again later
             return False
         return True

@@ -12,7 +12,8 @@ however long this takes. So a node that is down delays forgetting.
                removed since that round? All other nodes, once for many partitions: do you hold
                nothing in them, and has nothing been removed? Nodes that cannot confirm this are
                asked about each key
-    collect    the primaries forget the key if they still hold just this tombstone; this node last
+    collect    the primaries forget the key if they still hold just this tombstone; this node last.
+               For some seconds they do not take it back from each other (`storage/collected.py`)
 
 So a key costs two messages to each of its primaries, shared with 200 other keys, regardless of the
 number of nodes. It needs no memory while it waits.

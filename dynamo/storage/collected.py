@@ -1,0 +1,44 @@
+"""Remembers for some seconds which tombstones this node has collected.
+
+The replicas of a key forget its tombstone one after the other. Meanwhile they differ, and read
+repair or anti-entropy sends it to those that were first. If they stored it, all waits would start
+again, and a deleted key that is read all the time would never be forgotten.
+
+No value depends on this: a tombstone is collected only after it has nothing left to supersede. If
+one is stored again, because this memory has expired, overflowed or ended with its process, it is
+collected again.
+"""
+
+from collections import OrderedDict
+from hashlib import blake2b
+from typing import Final
+
+from dynamo.core.codec import clock_of
+
+KEPT_S: Final = 10.0
+"""Longer than a collection with all its tries at the default time limits. If a replica has missed
+the collection, the tombstone can spread again after this time, which the next collection needs."""
+
+KEPT_MAX: Final = 2**14
+"""3 MB."""
+
+
+class RecentlyCollected:
+    """The tombstones that were collected last. Keys and states are encoded."""
+
+    def __init__(self) -> None:
+        self._until_s: OrderedDict[bytes, float] = OrderedDict()
+
+    def add(self, key: bytes, tombstone: bytes, now_s: float) -> None:
+        """A tombstone was collected."""
+        self._until_s[_digest(key, tombstone)] = now_s + KEPT_S
+        if len(self._until_s) > KEPT_MAX:
+            self._until_s.popitem(last=False)
+
+    def has(self, key: bytes, tombstone: bytes, now_s: float) -> bool:
+        """Whether exactly this tombstone was collected within `KEPT_S`."""
+        return now_s < self._until_s.get(_digest(key, tombstone), now_s)
+
+
+def _digest(key: bytes, state: bytes) -> bytes:
+    return blake2b(b"%d %b%b" % (len(key), key, clock_of(state)), digest_size=16).digest()
