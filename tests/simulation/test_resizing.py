@@ -2,15 +2,22 @@
 
 import asyncio
 import contextlib
+import itertools
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.config import ClusterConfig
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
+from dynamo.node.calls import committed
 from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
-from tests.simulation.copies import holders
+from tests.simulation.copies import holders, primaries
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options, until
 
@@ -175,3 +182,62 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
         assert sorted(map(bytes.decode, await world.call("n1", listed))) == sorted(KEYS)
 
     in_world(1, Options(nodes=5), scenario)
+
+
+@pytest.mark.parametrize("what", ["keys", "buckets"])
+def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_as_deleted(what):
+    names = [name.encode() for name in KEYS]
+    keys = [Key(b"t", BUCKET if what == "keys" else name, name) for name in names]
+    value, tombstone = (encode_value(Value(body=b"", deleted=gone)) for gone in (False, True))
+    old = EMPTY.write(b"actor--a", value, {}, 0)
+    deleted = old.write(b"actor--a", tombstone, old.seen(), 0)
+    concurrent = old.write(b"actor--b", value, old.seen(), 0)
+
+    async def scenario(world):
+        async def resize(n):
+            whole_type, changes = Bucket(b"t", b""), {"n_val": n}
+            await world.call("n2", lambda node: node.bucket_properties.change(whole_type, changes))
+            await world.all_well()
+
+        async def store(at, key, state):
+            merge = partial(
+                world.node(at).stores.objects.merge, encode_key(key), encode_siblings(state)
+            )
+            await world.call(at, lambda _: committed(merge))
+
+        async def listed(node):
+            of = Bucket(b"t", BUCKET) if what == "keys" else b"t"
+            quorum = ReadQuorum(n=5, r=2)
+            pages = getattr(node.listing, what)(of, quorum, Conflicts.SIBLINGS, timeout_s=600)
+            first = await anext(pages)
+            await resize(4)
+            await resize(2)
+            await until(lambda: all(len(holders(world, key)) == 2 for key in keys), within_s=60)
+            for key in keys:
+                for at, state in zip(primaries(node, key, 2), (deleted, concurrent), strict=True):
+                    await store(at, key, state)
+            return first + [name async for page in pages for name in page]
+
+        await world.start_all()
+        for key, at in itertools.product(keys, world.names):
+            await store(at, key, old)
+        assert sorted(await world.call("n1", listed)) == sorted(names)
+
+    cluster = ClusterConfig(bucket_types={"t": {"n_val": 5}})
+    in_world(1, Options(nodes=5, cluster=cluster), scenario)
+
+
+def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node():
+    async def listed(node):
+        quorum = ReadQuorum(n=3, r=1)
+        pages = node.listing.buckets(DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60)
+        return [name async for page in pages for name in page]
+
+    async def scenario(world):
+        await world.start_all()
+        await world.call("n2", lambda node: node.bucket_properties.change(B, {"n_val": 1}))
+        await world.all_well()
+        await put(world, "n1", key_of("k"), "v", WriteQuorum(n=1, w=1))
+        assert [await world.call(at, listed) for at in world.names] == [[BUCKET]] * 3
+
+    in_world(1, Options(nodes=3), scenario)

@@ -202,7 +202,7 @@ class Listing(Part):
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
         try:
-            state = await self._get(decode_key(key), coverage.quorum, timeout_s=timeout_s)
+            state = await self._get(decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})

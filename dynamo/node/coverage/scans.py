@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.replica_counts import ReplicaCount, entry_of
+from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.joint_quorum import share_of
@@ -72,18 +72,33 @@ class Coverage:
     replica_timeout_s: float = field(kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
-    _first_count: ReplicaCount | None = field(init=False)
+    _first_counts: Counts = field(init=False)
 
     def __post_init__(self) -> None:
-        self._first_count = self._placed_count()
+        self._first_counts = self._counts()
 
-    def _placed_count(self) -> ReplicaCount | None:
+    def _counts(self) -> Counts:
         placement = self.view.ring.placement
-        return entry_of(placement.counts, self.prefix) if placement else None
+        return placement.counts if placement else {}
+
+    def _changed_count(self) -> ReplicaCount | None:
+        """How many replicas the keys have, if that has changed since the listing began.
+
+        A listing may outlast several changes of n_val, and the overrides know only the last.
+        """
+        count = entry_of(self._counts(), self.prefix)
+        return None if count == entry_of(self._first_counts, self.prefix) else count
 
     def of_keys(self, prefix: bytes) -> "Coverage":
         """The same for all keys that begin with another prefix."""
-        return replace(self, prefix=prefix, buckets_only=False)
+        coverage = replace(self, prefix=prefix, buckets_only=False)
+        coverage._first_counts = self._first_counts
+        return coverage
+
+    def read_quorum(self) -> ReadQuorum:
+        """The quorum for reading one of the keys now."""
+        count = self._changed_count()
+        return self.quorum if count is None else replace(self.quorum, n=count.n)
 
     def ask(
         self,
@@ -110,9 +125,7 @@ class Coverage:
     def preference_list(self, partition: int) -> PreferenceList:
         """The nodes of a partition now."""
         view, n = self.view, self.quorum.n
-        # A listing may outlast several changes of n_val, and the overrides know only the last.
-        if (count := self._placed_count()) == self._first_count:
-            count = view.overrides.of(self.prefix, n)
+        count = self._changed_count() or view.overrides.of(self.prefix, n)
         return view.ring.preference_list(partition, n, count)
 
     @property
@@ -135,7 +148,8 @@ class Coverage:
                 slot.stands_in_for is not None,
                 slot.node in self.failed,
                 slot.node in preference.newcomers,
-                slot.node != view.me,
+                # A bucket with a lower n_val than its type is only on the first primaries.
+                self.buckets_only or slot.node != view.me,
             ),
         )
 
