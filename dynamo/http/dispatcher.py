@@ -23,7 +23,7 @@ from dynamo.http.reply import Reply, Stream, text
 from dynamo.http.request import Headers, Request
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.router import Router
-from dynamo.http.routes import DATA_PATHS
+from dynamo.http.routes import is_data_path
 from dynamo.node.node import Node
 
 log = logging.getLogger(__name__)
@@ -229,7 +229,7 @@ class Dispatcher:
     def admit(self, request: Request) -> Reply | None:
         """Refuse a request; or return None, and then `answer` or `admission.end` must follow."""
         admission = self.admission
-        if admission.is_closed and (admission.is_full or request.raw_path.startswith(DATA_PATHS)):
+        if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
             return self.refuse(request.method)
         self._requests += 1
         admission.begin()

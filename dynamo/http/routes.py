@@ -125,6 +125,12 @@ def split_query(raw_path: str) -> tuple[str, str]:
     return path, query
 
 
+def is_data_path(raw_path: str) -> bool:
+    """Whether a request is for data, in any spelling that `resolve` accepts."""
+    path = raw_path if raw_path.startswith("/") else _without_authority(raw_path)
+    return f"/{path.lstrip('/')}".startswith(DATA_PATHS)
+
+
 def resolve(path: str) -> Route | None:
     """The resource and the names in a path; None if there is no such resource.
 

@@ -105,6 +105,15 @@ async def test_refused_reads_are_told_in_every_form(monkeypatch):
         assert there.figure("node_put_fsm_rejected") == 1
 
 
+@pytest.mark.parametrize("before", ["http://localhost", "/"])
+async def test_data_is_refused_however_its_path_is_spelled(monkeypatch, before):
+    async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
+        await there.fill(first)
+        async with connected(there.server) as talk:
+            assert (await talk.put(before + K)).status == 503
+            assert (await talk.get(f"{before}/ping")).status == 200
+
+
 @pytest.mark.parametrize("path", ["/ping", "/stats", "/admin/members"])
 async def test_questions_about_the_node_are_answered_however_long_the_queue(monkeypatch, path):
     async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
