@@ -34,6 +34,9 @@ BUCKETS_TIMEOUT_MS = 300_000
 LIST_BYTES_MAX = 64 * 2**20
 """Size of a list that is sent whole, as it takes that much memory; longer ones need a stream."""
 
+ALL_LISTS_BYTES_MAX = 4 * LIST_BYTES_MAX
+"""Of all such lists together, while they are collected."""
+
 _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
@@ -44,6 +47,7 @@ class Buckets:
     def __init__(self, node: Node, bodies: BodyReader) -> None:
         self._node = node
         self._bodies = bodies
+        self._lists_bytes = 0
 
     # -- properties ------------------------------------------------------------------------------
 
@@ -118,7 +122,7 @@ class Buckets:
             bucket, properties.read_quorum(), properties.conflicts, timeout_s=timeout_s
         )
         if wanted == "true":
-            return await _whole("keys", pages, first)
+            return await self._whole("keys", pages, first)
         return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))
 
     async def buckets(self, request: Request, target: Target, query: str) -> Reply | Stream:
@@ -140,8 +144,32 @@ class Buckets:
             timeout_s=timeout_s,
         )
         if wanted == "true":
-            return await _whole("buckets", pages, {})
+            return await self._whole("buckets", pages, {})
         return Stream(JSON + VARY, _streamed("buckets", pages, {}, old=False))
+
+    async def _whole(
+        self, name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
+    ) -> Reply:
+        # Each page is encoded as it arrives; all at once would block the event loop.
+        parts: list[bytes] = []
+        size = 0
+        try:
+            async for page in pages:
+                part = json_bytes([as_text(entry) for entry in page])[1:-1]
+                parts.append(part)
+                size += len(part) + 1
+                self._lists_bytes += len(part) + 1
+                if size > LIST_BYTES_MAX:
+                    return json_reply({"error": f"longer than {LIST_BYTES_MAX} bytes: stream it"})
+                if self._lists_bytes > ALL_LISTS_BYTES_MAX:
+                    reason = f"lists under way take more than {ALL_LISTS_BYTES_MAX} bytes"
+                    return json_reply({"error": f"{reason}: stream it"})
+        except DynamoError as error:
+            return json_reply(_failure(error))
+        finally:
+            self._lists_bytes -= size
+        head = json_bytes({**first, name: []}).removesuffix(b"]}")
+        return Reply(200, JSON + VARY, b"%b%b]}" % (head, b",".join(parts)))
 
 
 def as_text(name: bytes) -> str:
@@ -180,25 +208,6 @@ def changes_in(body: bytes) -> Mapping[str, object] | None:
 def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
     timeout_ms = timeout_of(given)
     return min(otherwise_ms if timeout_ms is None else timeout_ms, otherwise_ms) / 1000
-
-
-async def _whole(
-    name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
-) -> Reply:
-    # Each page is encoded as it arrives; all at once would block the event loop.
-    parts: list[bytes] = []
-    size = 0
-    try:
-        async for page in pages:
-            part = json_bytes([as_text(entry) for entry in page])[1:-1]
-            parts.append(part)
-            size += len(part) + 1
-            if size > LIST_BYTES_MAX:
-                return json_reply({"error": f"longer than {LIST_BYTES_MAX} bytes: stream it"})
-    except DynamoError as error:
-        return json_reply(_failure(error))
-    head = json_bytes({**first, name: []}).removesuffix(b"]}")
-    return Reply(200, JSON + VARY, b"%b%b]}" % (head, b",".join(parts)))
 
 
 async def _streamed(

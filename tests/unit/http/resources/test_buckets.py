@@ -8,7 +8,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import QuorumError
 from dynamo.http.resources import buckets
 from tests.unit.http.nodes import PROPERTIES, TYPE_PROPERTIES, running, until
-from tests.unit.http.talk import talking
+from tests.unit.http.talk import connected, serving, talking
 
 AS_JSON = {"Content-Type": "application/json"}
 B = "/buckets/b/props"
@@ -317,6 +317,26 @@ async def test_a_list_that_comes_whole_has_a_bound(talk, monkeypatch):
     await five_keys(talk)
     assert list(json.loads((await talk.get("/buckets/b/keys?keys=true")).body)) == ["error"]
     assert stream(await talk.get("/buckets/b/keys?keys=stream"))[-1] == {"keys": []}
+
+
+async def test_lists_that_come_whole_share_a_bound(node, monkeypatch):
+    is_held, may_end = asyncio.Event(), asyncio.Event()
+
+    async def pages(bucket, *_, **__):
+        yield [b"k" * 60]
+        if bucket == (b"default", b"slow"):
+            is_held.set()
+            await may_end.wait()
+
+    monkeypatch.setattr(buckets, "ALL_LISTS_BYTES_MAX", 100)
+    monkeypatch.setattr(node.listing, "keys", pages)
+    async with serving(node) as server, connected(server) as one, connected(server) as other:
+        slow = asyncio.create_task(one.get("/buckets/slow/keys?keys=true"))
+        await until(is_held.is_set)
+        refused = await other.get("/buckets/b/keys?keys=true")
+        may_end.set()
+        answers = refused, await slow, await other.get("/buckets/b/keys?keys=true")
+    assert [list(json.loads(told.body)) for told in answers] == [["error"], ["keys"], ["keys"]]
 
 
 async def test_names_that_are_no_text_are_listed_in_ascii(talk):
