@@ -6,7 +6,8 @@ import pytest
 from hypothesis import settings
 
 # How long an example takes says more about the machine than about the code.
-settings.register_profile("dynamo", deadline=None)
+settings.register_profile("fresh", deadline=None, derandomize=False)
+settings.register_profile("dynamo", deadline=None, derandomize=True)
 settings.load_profile("dynamo")
 
 _OF_PROCESSES = ("chaos", "cluster", "conformance", "console")
