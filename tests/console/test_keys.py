@@ -58,15 +58,34 @@ async def test_a_sibling_that_is_no_text_is_kept_with_its_bytes_and_metadata(tab
         "x-riak-index-size_int": "1, 2",
         "link": '</buckets/a%2Fb/keys/c+d>; riaktag="t"',
     }
-    await tab.page.request.put(url, data=bytes(range(256)), headers=headers)
+    terms = {
+        "x-riak-index-inside_bin": "m,  a, z\t, m",
+        "x-riak-index-ends_bin": "z ,  a",
+        "x-riak-index-empty_bin": ",  a,",
+    }
+    await tab.page.request.put(url, data=bytes(range(256)), headers=headers | terms)
+    copies = f"{tab.url}/admin/copies/shop/carts/logo"
+    [before] = (await (await tab.page.request.get(copies)).json())["siblings"]
+    assert ["inside_bin", " a"] in before["indexes"]
     await carts.put("logo", b"a draft", content_type="text/plain")
     await tab.open("keys/shop/carts/logo")
     await tab.click("Keep this one…")
     await tab.shows("a draft", "dialog ul")
+    await expect(tab.dialog.locator(".warn")).to_have_count(0)
     await tab.confirm("Store")
     kept = await tab.page.request.get(url)
     assert await kept.body() == bytes(range(256))
     assert all(text in kept.headers[name] for name, text in headers.items())
+    report = await (await tab.page.request.get(copies)).json()
+    [after] = report["siblings"]
+    assert sorted(after["indexes"]) == sorted(before["indexes"])
+
+    after["meta"] = [["by", "ann, "]]  # from two header lines, the second one empty
+    await tab.can("/admin/copies/shop/carts/logo", report | {"siblings": [after, after]})
+    await tab.click("Look again")
+    await tab.shows("ann,")
+    await tab.page.get_by_role("button", name="Keep this one…").first.click()
+    await tab.shows("X-Riak-Meta-by", "dialog .warn")
 
 
 async def test_names_and_values_are_text_whatever_they_contain(tab):

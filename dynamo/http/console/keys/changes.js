@@ -12,7 +12,7 @@ const LOSSES_MAX = 8;
 export const inPlace = ({ length }) =>
   ["as the first value", "in place of the old value"][length] ?? `in place of all ${length}`;
 
-/** The headers that store a sibling's metadata again. */
+/** A sibling's metadata as headers, one for each entry. */
 export function metadataOf({ content_encoding, meta, indexes, links }) {
   return [
     ...(content_encoding ? [["Content-Encoding", content_encoding]] : []),
@@ -24,14 +24,33 @@ export function metadataOf({ content_encoding, meta, indexes, links }) {
   ];
 }
 
+/** The headers that store a sibling's metadata again. */
+function headersOf(sibling) {
+  const indexes = [...Map.groupBy(sibling.indexes, ([field]) => field)].map(([field, entries]) => [
+    field,
+    termLine(entries.map(([, term]) => term)),
+  ]);
+  return metadataOf({ ...sibling, indexes });
+}
+
+/**
+ * The terms of one index as a header. HTTP trims a header, so its ends get terms that have no space
+ * there. That may be the same term twice, which the node stores once.
+ */
+function termLine(terms) {
+  if (terms.length === 1) return terms[0];
+  const first = terms.find((term) => !/^[ \t]/.test(term)) ?? terms[0];
+  const last = terms.findLast((term) => /[^ \t]$/.test(term)) ?? terms.at(-1);
+  return [first, ...terms.filter((term) => term !== first && term !== last), last].join(", ");
+}
+
 /** Ask before `body`, a text or the bytes of `base`, is stored with the metadata of `base`. */
 export function confirmStore(target, { body, type, base, isOutdated }) {
   const { key, values } = target;
   const metadata = base ? metadataOf(base) : [];
-  const headers = [["Content-Type", type], ...metadata].map(([name, text]) => [
-    name,
-    asHeader(text),
-  ]);
+  const copied = base ? headersOf(base) : [];
+  const trimmed = copied.filter(([, text]) => /^[ \t]|[ \t]$/.test(text)).map(([name]) => name);
+  const headers = [["Content-Type", type], ...copied].map(([name, text]) => [name, asHeader(text)]);
   const isText = typeof body === "string";
   const comparable = (lines, pairs) =>
     occurrences([...lines.map(essence), ...pairs.map((pair) => pair.join(": "))]);
@@ -49,6 +68,8 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
     explanation: [
       isOutdated &&
         h("p", sign("warn", "The key has changed since you began to edit. This may undo that.")),
+      trimmed.length > 0 &&
+        h("p", sign("warn", `This alters ${listed(trimmed)}: a browser trims outer spaces.`)),
       values.length > 0 && [losses(lost), unseenWrites(key)],
     ],
     action: "Store",
