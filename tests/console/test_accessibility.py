@@ -77,7 +77,7 @@ async def test_the_keyboard_alone_reads_a_chart_stores_a_key_and_walks_the_ring(
     assert "UTC" in await chart.get_attribute("aria-valuetext")
 
     await keyboard.type("/fruit/kiwi\n")
-    await tab.shows("fruit/kiwi is not stored", "h1")
+    await tab.shows("fruit/kiwi was not found", "h1")
     await reach("textbox", "Store a value")
     await keyboard.type("green")
     opener = await reach("button", "Store as the first value…")

@@ -40,6 +40,7 @@ async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
 ):
     page, bucket = tab.page, client.bucket("outage")
     key, place = await key_held_by(bucket, "n1", "n4")
+    elsewhere, _ = await key_held_by(bucket, "n1", "n2", "n3")
     stand_in = place["stand_ins"][0]["node"]
     held = (await client.ring())["loads"]["n4"]["replicas"]
     await tab.open("overview")
@@ -61,6 +62,10 @@ async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
         await page.get_by_role("link", name="Keys", exact=True).click()
         await tab.shows(re.compile(f"{stand_in}.*1 value"), "tr:has-text('stand-in for n4')")
         await tab.shows("no answer", "tr:has(th:text('n4'))")
+        # n4 is no replica of this key, but may hold a hint from a time when it stood in.
+        await tab.open(f"keys/outage/{elsewhere}")
+        await tab.shows(f"outage/{elsewhere} was not found", "h1")
+        await tab.shows("n4", ".lead")
         await tab.open("traffic")
         await expect(page.locator(".request", has_text="failed").first).to_contain_text(
             f"outage/{key}"

@@ -25,7 +25,7 @@ export function keysView(page) {
       key && [
         h(
           "p.lead",
-          remarks(key),
+          remarks(key, health),
           h("a", { href: `#ring/${shortPath(name)}` }, `See its way to partition ${key.partition}`),
           ".",
         ),
@@ -39,7 +39,7 @@ export function keysView(page) {
         ),
         h(
           "p.note",
-          `As it was ${duration(performance.now() - entry.receivedMs)} ago. `,
+          `As the nodes that answered had it ${duration(performance.now() - entry.receivedMs)} ago. `,
           h("button.link", { onclick: reload }, "Look again"),
         ),
       ],
@@ -49,19 +49,20 @@ export function keysView(page) {
   ];
 }
 
-function headline({ siblings, copies, context, allow_mult }) {
+function headline({ siblings, context, allow_mult }) {
   const values = siblings.filter((sibling) => !sibling.deleted).length;
-  if (!context)
-    return copies.some((copy) => copy.standing === "unknown")
-      ? "is on no node that answers"
-      : "is not stored";
+  // Absence is never certain: `copies` omits a silent node that holds a hint from earlier.
+  if (!context) return "was not found on any node that answered";
   if (!values || (!allow_mult && siblings[0].deleted)) return "is deleted";
   return `has ${values === 1 ? "one value" : `${values} values`}${values < siblings.length ? " and a delete" : ""}`;
 }
 
-function remarks({ siblings, copies, context, allow_mult }) {
+function remarks({ siblings, copies, context, allow_mult }, health) {
   const nodes = (holds) => copies.filter(holds).map((copy) => copy.node);
   const silent = nodes((copy) => copy.standing === "unknown");
+  const silentOthers = health.nodes
+    .filter(({ node, vitals }) => !vitals && !copies.some((copy) => copy.node === node))
+    .map(({ node }) => node);
   const newest = nodes((copy) => copy.standing === "newest");
   // A stand-in has only what was written while it stood in.
   const behind = nodes(
@@ -81,6 +82,8 @@ function remarks({ siblings, copies, context, allow_mult }) {
       `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair mends that. `,
     !behind.length && newest.length > 1 && `The ${newest.length} copies found are equal. `,
     silent.length > 0 && `What is on ${listed(silent)} is not known. `,
+    silentOthers.length > 0 &&
+      `${listed(silentOthers)} did not answer lately, and may hold a write that is not shown. `,
   ];
 }
 

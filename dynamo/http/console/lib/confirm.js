@@ -73,7 +73,8 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
 }
 
 function outcome(failure, sent) {
-  if (!failure.definite) return "It may or may not have taken effect. Look before you try again.";
+  if (!failure.definite)
+    return "It may or may not have taken effect, and may still do so. Look before you try again.";
   return sent
     ? `Request ${sent + 1} was refused; those before it are done.`
     : "Nothing was changed.";
