@@ -130,10 +130,19 @@ async def test_a_type_is_created_and_its_keys_are_listed_by_the_page(tab, client
 async def test_a_failed_write_says_whether_it_may_have_taken_effect(tab, carts):
     tab.excused = ["412", "ERR_FAILED"]
     await tab.open("keys/shop/carts/late")
-    await carts.put("late", b"first")
+
+    async def send_twice(route):
+        """As a browser does when a reused connection ends before the answer."""
+        await route.fetch()
+        await route.continue_()
+
+    await tab.page.route("**/keys/late?*", send_twice)
+    await tab.page.get_by_label("Store a value").fill("first")
     await tab.click("Store as the first value…")
     await tab.click("Store")
-    await tab.shows("Nothing was changed", "dialog")
+    await tab.shows("412", "dialog [role=alert]")
+    assert await bodies(carts, "late") == [b"first"]
+    await tab.shows("may have taken effect", "dialog")
     await tab.page.route("**/keys/late?*", lambda route: route.abort())
     await tab.click("Store")
     await tab.shows("may or may not", "dialog")

@@ -2,7 +2,7 @@
 
 import { h, patch } from "./dom.js";
 import { size } from "./format.js";
-import { send } from "./http.js";
+import { send, Unsent } from "./http.js";
 import { sign } from "./widgets.js";
 
 const TOAST_MS = 8000;
@@ -75,9 +75,11 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
 function outcome(failure, sent) {
   if (!failure.definite)
     return "It may or may not have taken effect, and may still do so. Look before you try again.";
-  return sent
-    ? `Request ${sent + 1} was refused; those before it are done.`
-    : "Nothing was changed.";
+  if (failure instanceof Unsent && !sent) return "Nothing was changed.";
+  return [
+    sent ? `Request ${sent + 1} was refused; those before it are done. ` : "It was refused. ",
+    "If the browser sent it twice, the first may have taken effect. Look before you try again.",
+  ];
 }
 
 function asText({ method, path, headers = [], body }) {

@@ -5,7 +5,11 @@ const TIMEOUT_MS = 25_000;
 
 export const url = (path) => ROOT + path;
 
-/** `status` is 0 without an answer; `definite` says that the request surely had no effect. */
+/**
+ * `status` is 0 without an answer. `definite` says that the last attempt surely had no effect.
+ * There may have been an earlier one: when a reused connection ends before the answer, a browser
+ * sends the request again, whatever its method, and does not tell the page.
+ */
 class Failure extends Error {
   constructor(message, status, definite) {
     super(message);
@@ -13,11 +17,14 @@ class Failure extends Error {
   }
 }
 
+/** The request never left the page. */
+export class Unsent extends Failure {}
+
 /** Send a request, and return its response if that is a success. */
 export async function send({ path, timeoutMs = TIMEOUT_MS, ...options }) {
   // Browsers resolve these parts however they are encoded, and would ask for another resource.
   if (/\/\.\.?(\/|\?|$)/.test(path)) {
-    throw new Failure('A browser cannot send "." or ".." as a name.', 400, true);
+    throw new Unsent('A browser cannot send "." or ".." as a name.', 400, true);
   }
   const signal = AbortSignal.timeout(timeoutMs);
   const response = await fetch(url(path), { ...options, signal, cache: "no-store" }).catch(() => {
