@@ -1,22 +1,28 @@
 """Measures what a million keys cost a cluster, beside one with ten thousand.
 
     python -m tests.cluster.scale_figures [--keys 1000000] [--duration-s 30] [--rounds 3] [--cached]
+        [--cgroup DIRECTORY]
 
 Two clusters of three real nodes on this machine, with values of 100 bytes. Prints the time to load
 the large one; the CPU of a PUT and a GET in both, measured in turns; the time from start to serving
 after a kill and after a stop; the CPU at rest; and the most memory that a node took.
 
 Memory is given twice: what a node has allocated, and the pages of files that it has mapped. Those
-are the system's cache of the store, which it takes back when it needs room. No test: on a machine
-that is busy otherwise the figures are worthless.
+are the system's cache of the store, which it takes back when it needs room. With `--cgroup`, each
+node of the large cluster is held to 300 MB for both together, as in a container. The directory is
+that of the control group (version 1, memory) in which this command runs; it must be writable.
+
+No test: on a machine that is busy otherwise the figures are worthless.
 """
 
 import argparse
 import asyncio
+import atexit
+import os
 import statistics
 import tempfile
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dynamo.bench.cpu import cpu_s
@@ -27,6 +33,7 @@ from tests.cluster.harness import eventually, free_base_port
 
 FEW_KEYS = 10_000
 VALUE_BYTES = 100
+MEMORY_BYTES_MAX = 300 * 10**6
 REST_WINDOWS = 5  # the last writes may still be on their way from the log to LMDB
 
 
@@ -40,7 +47,8 @@ async def watch_memory(cluster, most_mb):
     while True:
         for node in cluster.nodes.values():
             with suppress(OSError):  # it is being restarted
-                for kind, size_mb in memory_mb(node.pid).items():
+                now_mb = memory_mb(node.pid)
+                for kind, size_mb in (now_mb | {"both": sum(now_mb.values())}).items():
                     most_mb[kind] = max(most_mb[kind], size_mb)
         await asyncio.sleep(0.2)
 
@@ -78,9 +86,28 @@ async def compare(small, large, options):
         tell(f"{name} costs {statistics.median(ratios):.2f} times what it does with few keys")
 
 
-async def start(node, after):
+@contextmanager
+def inside_cgroup(parent, node):
+    """Processes that are started meanwhile belong to the control group of this node."""
+    if parent is None:
+        yield
+        return
+    group = parent / f"dynamo-{os.getpid()}-{node.url.rpartition(':')[2]}"
+    if not group.exists():
+        group.mkdir()
+        atexit.register(group.rmdir)
+    (group / "memory.limit_in_bytes").write_text(str(MEMORY_BYTES_MAX))
+    (group / "cgroup.procs").write_text(str(os.getpid()))
+    try:
+        yield
+    finally:
+        (parent / "cgroup.procs").write_text(str(os.getpid()))
+
+
+async def start(node, after, cgroup):
     began_s = time.monotonic()
-    await node.start()
+    with inside_cgroup(cgroup, node):
+        await node.start()
     await node.ready()
     serving_s = time.monotonic() - began_s
     async with Client([node.url]) as client:
@@ -106,7 +133,11 @@ async def measure(directory, options):
         LocalCluster(directory / "large", nodes=3, base_port=free_base_port(3)) as large,
         asyncio.TaskGroup() as tasks,
     ):
-        most_mb = {"Anon": 0, "File": 0}
+        if options.cgroup:
+            for node in large.nodes.values():
+                await node.stop()
+                await start(node, "a stop, without keys", options.cgroup)
+        most_mb = {"Anon": 0, "File": 0, "both": 0}
         watching = tasks.create_task(watch_memory(large, most_mb))
         began_s = time.monotonic()
         await load(large, options.keys, duration_s=0.1)
@@ -115,13 +146,13 @@ async def measure(directory, options):
         await compare(small, large, options)
         *_, node = large.nodes.values()
         await node.kill()  # at once, while its log holds the last writes
-        await start(node, "a kill")
+        await start(node, "a kill", options.cgroup)
         await node.stop()
-        await start(node, "a stop")
+        await start(node, "a stop", options.cgroup)
         for _ in range(REST_WINDOWS):
             await rest(large, options.duration_s)
         watching.cancel()
-        tell("most memory of a node: {Anon:.0f} MB, and {File:.0f} MB mapped".format(**most_mb))
+        tell("most MB of a node: {Anon:.0f}, {File:.0f} mapped, {both:.0f} both".format(**most_mb))
 
 
 def main():
@@ -130,6 +161,7 @@ def main():
     parser.add_argument("--duration-s", type=float, default=30, help="of each load")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--cached", action="store_true", help="read the stores before each load")
+    parser.add_argument("--cgroup", type=Path, help="limit the memory of nodes below this group")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         asyncio.run(measure(Path(directory), options))
