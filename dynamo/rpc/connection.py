@@ -168,7 +168,7 @@ class Connection(asyncio.Protocol):
         self._owner.ended(self)
         if not self.lost.done():
             self.lost.set_result(None)
-        self.handle_end()
+            self.handle_end()
 
     # -- out --
 

@@ -217,7 +217,7 @@ class Peers(CallerOwner):
         timeout_s = self.limits.dial_timeout_s
         try:
             async with asyncio.timeout(timeout_s):
-                await self._wire.dial(address, lambda: caller)
+                await self._open_connection(caller, address)
                 refusal = await caller.welcomed
         except TimeoutError as error:
             caller.abort()
@@ -235,6 +235,14 @@ class Peers(CallerOwner):
         if caller.lost.done():
             raise PeerUnreachable(f"{node} at {address} hung up after the handshake")
         return caller
+
+    async def _open_connection(self, caller: Caller, address: Address) -> None:
+        try:
+            await self._wire.dial(address, lambda: caller)
+        except asyncio.CancelledError:
+            if caller in self._open:  # uvloop closes it without `connection_lost`
+                caller.connection_lost(None)
+            raise
 
     def add_caller(self, caller: Caller) -> None:
         """Use `caller` for all calls to its node from now on."""

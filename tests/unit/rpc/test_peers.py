@@ -540,6 +540,20 @@ async def test_close_during_a_dial_leaves_nothing() -> None:
         await until(lambda: server.connections == 0)
 
 
+async def test_a_dial_that_is_cancelled_just_as_it_connects_leaves_nothing(monkeypatch):
+    async with serving() as (_, wire), peering({}) as peers:
+        opened = peers.opened
+
+        def opened_and_cancelled(connection):
+            opened(connection)
+            dial.cancel()
+
+        monkeypatch.setattr(peers, "opened", opened_and_cancelled)
+        dial = asyncio.create_task(peers.connect_to(N2, wire.address))
+        await until(dial.cancelled)
+        await until(lambda: peers.connections == 0)
+
+
 async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None:
     held = harness.Held()
     limits = PeersLimits(write_buffer_bytes_max=2**20)
