@@ -174,7 +174,7 @@ def up(nodes: int | None, base_port: int, data_dir: Path, fresh: bool, config: P
         fresh=fresh,
         shared=None if config is None else load_shared(config),
     )
-    raise SystemExit(asyncio.run(run_up(cluster, _console())))
+    raise SystemExit(asyncio.run(run_up(cluster, _console(fitted=True))))
 
 
 @main.command(
@@ -579,8 +579,7 @@ def _target(urls: list[str], bucket_type: str, timeout_s: float, bucket: str, ke
     return Target(urls=urls, bucket_type=bucket_type, bucket=bucket, key=key, timeout_s=timeout_s)
 
 
-def _console(*, stderr: bool = False) -> "Console":
-    from rich.console import Console
+def _console(*, stderr: bool = False, fitted: bool = False) -> "Console":
+    from dynamo.terminal import plain_console
 
-    # Output contains text from logs and servers, so markup is off, and lines are not wrapped.
-    return Console(stderr=stderr, markup=False, emoji=False, highlight=False, soft_wrap=True)
+    return plain_console(stderr=stderr, fitted=fitted)

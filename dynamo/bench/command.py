@@ -18,6 +18,7 @@ from dynamo.bench.report import to_json, to_table
 from dynamo.bench.run import Environment, run
 from dynamo.errors import DynamoError
 from dynamo.open_files import raise_limit
+from dynamo.terminal import plain_console
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _T = TypeVar("_T")
@@ -241,7 +242,7 @@ def bench(
             raise click.ClickException(str(error)) from error
         if file is not None:
             file.write(to_json(plan, summary) + "\n")
-    Console(stderr=json_path == Path("-")).print(to_table(summary), crop=False)
+    plain_console(stderr=json_path == Path("-")).print(to_table(summary))
     if not summary.ok:
         raise click.ClickException("no request succeeded")
 

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Final
 
-from rich.console import Console
 from rich.filesize import decimal
 
 from dynamo.commands.printing import table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
+from dynamo.terminal import plain_console
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 
@@ -79,7 +79,7 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
         zone = _shown(node.zone)
         table.add_row(node.node, node.state, zone, *numbers, decimal(node.bytes_then), room)
-    console = Console(markup=False, emoji=False, highlight=False, soft_wrap=True)
+    console = plain_console()
     console.print(headline)
     console.print(table)
     for label, note in (*_zones(nodes), *notes):

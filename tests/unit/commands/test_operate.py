@@ -1,5 +1,6 @@
 """Output and exit status of the commands for operators."""
 
+import asyncio
 import functools
 import json
 from collections.abc import AsyncIterator
@@ -8,8 +9,10 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import unused_port
+from click.testing import CliRunner
 from rich.console import Console
 
+from dynamo.cli import main
 from dynamo.client.errors import Unreachable
 from dynamo.commands.operate import divergence, hints, remove, status, tombstones, wait_for_hints
 from dynamo.commands.printing import Exit
@@ -122,6 +125,14 @@ async def test_status_counts_what_the_others_say(node: FakeNode, console: Consol
         ["n2", "member", "up:", "1", "of", "1"],
         ["n3", "member", "up:", "1", "of", "2"],
     ]
+
+
+async def test_status_cuts_no_address_short_however_narrow_the_terminal(node: FakeNode) -> None:
+    alone = member("n1", node.address) | {"rpc": "n1.storage.eu-central.example.org:9098"}
+    node.reports("/admin/members", {"node": "n1", "cluster": "c", "members": [alone]})
+    runner = CliRunner(env={"COLUMNS": "40"})
+    done = await asyncio.to_thread(runner.invoke, main, ["status", "--node", node.url])
+    assert {node.address, alone["rpc"]} <= set(done.output.split())
 
 
 async def test_status_in_json_has_the_same(
