@@ -16,6 +16,7 @@ import argparse
 import asyncio
 import json
 import os
+import statistics
 import sys
 import tempfile
 import time
@@ -76,6 +77,7 @@ async def measure(directory, asked):
             for node in cluster.nodes.values():
                 lower_priority(node.pid)
         duration = f"--duration-s {asked.duration_s}"
+        shares = []
         for _ in range(asked.rounds):
             runs = [
                 await bench(cluster, f"{duration} --connections {asked.connections // part}")
@@ -87,10 +89,13 @@ async def measure(directory, asked):
                 cluster,
                 f"{duration} --connections {asked.connections} --rate {rate} --deadline-s 1",
             )
-            share = over["ok_per_s"] / peak["ok_per_s"]
+            shares.append(over["ok_per_s"] / peak["ok_per_s"])
             seconds = [second["ok"] for second in over["seconds"]]
             sys.stdout.write(line("peak", peak) + line("overload", over))
-            sys.stdout.write(f"{share:.0%} of the peak; by second: {seconds}\n")
+            sys.stdout.write(f"{shares[-1]:.0%} of the peak; by second: {seconds}\n")
+    sys.stdout.write(
+        f"median {statistics.median(shares):.0%}, from {min(shares):.0%} to {max(shares):.0%}\n"
+    )
 
 
 def main():
