@@ -9,12 +9,14 @@ copying, leaving     this node's own part in a move
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from dynamo.config import NodeConfig
-from dynamo.core.cluster.placement import Seat, SeatState
+from dynamo.core.cluster.placement import NAME, Seat, SeatState
 from dynamo.core.moves.survey import Progress
 from dynamo.core.moves.transitions import founded
+from dynamo.errors import OutcomeUnknown
 from dynamo.node.calls import Send
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
@@ -125,11 +127,10 @@ class Elasticity:
     async def found(self) -> None:
         """Try to make the first placement, of the nodes that are there (`membership/joining.py`).
 
-        Raises:
-            DynamoError: it cannot be stored.
+        It is in use once it is on disk. If the disk refuses it now, it is stored later.
         """
         view, told = self._view, await self.surveys.ask_all()
-        if view.ring.placement is not None or any(said.epoch for said in told.values()):
+        if view.ring.placement or view.facts.get(NAME) or any(said.epoch for said in told.values()):
             return
         members = {
             node: said.seat._replace(state=SeatState.STAYS)
@@ -141,4 +142,5 @@ class Elasticity:
         if view.me in members and (is_complete or self._founding_tries > FOUNDING_TRIES):
             born_ms = max(self._wall_ms(), 1)
             placement = founded(members, view.ring.partitions, view.n_vals.now, born_ms)
-            await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)
+            with suppress(OutcomeUnknown):
+                await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

@@ -9,6 +9,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.buckets.property_book import BOOK_BYTES_MAX
 from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
 from dynamo.core.cluster.membership import INCARNATION_HEARD_MAX
+from dynamo.core.cluster.placement import NAME
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, NotReady, Overloaded
@@ -415,3 +416,28 @@ def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
         await until(lambda: machine.gave_up is not None, within_s=5)
 
     in_world(1, Options(nodes=3), scenario)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: int) -> None:
+    async def scenario(world: World) -> None:
+        await asyncio.gather(*(world.start(name) for name in world.names))
+        engine, founder = world.machines[N1].engine, world.node(N1)
+        commit, founded = engine.commit, set()
+
+        def refuse_placements(batch, on_commit):
+            if not any(operation.key.endswith(NAME) for operation in batch):
+                return commit(batch, on_commit)
+            founded.add(founder.view.facts.get(NAME))
+            raise Overloaded("the queue is full")
+
+        engine.commit = refuse_placements
+        await until(lambda: bool(founded), within_s=20)
+        world.set_clock(N1, -60_000)  # of two clusters the older one wins
+        await asyncio.sleep(20)
+        assert not founder.serving
+        engine.commit = commit
+        await world.all_well()
+        assert founded == {founder.view.placement.to_fact()}
+
+    in_world(1, Options(nodes=nodes, seeds=nodes), scenario)
