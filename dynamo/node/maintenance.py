@@ -72,14 +72,14 @@ class Maintenance:
             counters: count what the jobs do.
             rng: chooses the order of comparisons.
             clock_s: the loop's clock.
-            wall_ms: the wall clock, for the age of hints.
+            wall_ms: the wall clock, for the age of hints and the pacer's lulls.
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """
         call_timeout_s = config.replica_timeout_s
-        self.pacer = Pacer(clock_s, p99_s_max=config.foreground_p99_ms_max / 1000)
+        self.pacer = Pacer(clock_s, p99_s_max=config.foreground_p99_ms_max / 1000, wall_ms=wall_ms)
         self.pulling = Pulling(
             stores.objects,
             send,

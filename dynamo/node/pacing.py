@@ -2,20 +2,27 @@
 
 Delivering hints, comparing replicas, and moving and repairing keys all need units from the pacer. A
 unit is about one message and its commit: a key, or a few small ones. The number of units per
-second is adapted after every window. It depends on the 99th percentile of client latencies in it,
-compared with a target (Dynamo 6.5 describes such an admission controller):
+second is adapted after every window, so that 1 % of the requests take longer than a target (Dynamo
+6.5 describes such an admission controller):
 
-    p99 above the target    half the rate, or a quarter if p99 is above twice the target
-    p99 below it            20 % more
-    hardly any requests     the maximum rate, because no client is affected
-    no background work      at most the initial rate, because overload would be noticed too late
+    no request above the target    20 % more
+    1 % of them                    the same rate
+    more                           less for each further per cent, down to a quarter
+    hardly any requests            the maximum rate, because no client is affected
+    no background work             less, down to the initial rate: overload would be noticed late
 
-The target is 1.5 times the 99th percentile without background work, within limits. The latter is
-measured continuously, because it differs by a factor of 100 between machines and loads.
+The target is 1.25 times the 99th percentile without background work, within limits. That differs by
+a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in 5.5, in
+which the rate is the lowest. All nodes with requests have it at the same time of the wall clock. A
+node that measured alone would take what the work of others costs as normal, and add its own on top.
+TCP BBR has this problem with its round trip time, and the same solution (ProbeRTT).
 """
 
 import asyncio
 import math
+import statistics
+from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.core.figures import Count, Figure, Gauge
@@ -38,13 +45,23 @@ high after seven seconds."""
 
 GROWTH = 1.2
 
-TARGET_FACTOR = 1.5
+TARGET_FACTOR = 1.25
+"""A move costs more than what is paced: its writes go to the old and the new replicas."""
 
-TARGET_S_MIN = 0.005
+TARGET_S_MIN = 0.003
 """Shorter latencies only show how the machine schedules processes."""
 
-_QUIET_WEIGHT = 0.2
-_QUIET_FACTOR_MAX = 2  # so that one stall of the disk does not raise the target for long
+CYCLE_WINDOWS = 11
+LULL_WINDOWS = 2
+"""The first windows of each cycle are a lull. It is long compared with the errors of clocks. The
+cycle is a prime number, so that a load with a round period does not always fall into the lull."""
+
+LULL_SAMPLES_MIN = 100
+"""Lulls with fewer requests are added up. The largest of fewer is below the 99th percentile."""
+
+_LULLS_KEPT = 5  # their median counts, so that a stall of the disk does not raise the target
+_SLOW_SHARE = 0.01
+_SLOWDOWN_MAX = 4
 _SAMPLES_MAX = 20_000
 _BURST_S = 0.05
 
@@ -55,27 +72,39 @@ class Pacer(Part):
     Attributes:
         rate: permitted units per second.
         units: number of admitted units since the start.
-        quiet_p99_s: 99th percentile of latencies without background work; 0.0 if unknown.
+        quiet_p99_s: 99th percentile of latencies in the last lulls; 0.0 if unknown.
         p99_s: 99th percentile of latencies in the last window with enough requests.
     """
 
-    def __init__(self, clock_s: Callable[[], float], *, p99_s_max: float) -> None:
+    def __init__(
+        self,
+        clock_s: Callable[[], float],
+        *,
+        p99_s_max: float,
+        wall_ms: Callable[[], float] | None = None,
+    ) -> None:
         """Start with the initial rate.
 
         Args:
             clock_s: the loop's clock.
             p99_s_max: upper limit for the target.
+            wall_ms: the clock that all nodes share; by default the loop's.
         """
         self.rate = RATE_START
         self.units = 0.0
         self.quiet_p99_s = 0.0
         self.p99_s = 0.0
         self._clock_s = clock_s
+        self._wall_ms = wall_ms or (lambda: 1000 * clock_s())
         self._p99_s_max = p99_s_max
         self._latencies_s: list[float] = []
+        self._window_s = self._window_units = 0.0
         self._units_before = 0.0
         self._is_idle = False
-        self._window_began_s = clock_s()
+        self._lull_latencies_s: list[float] = []
+        self._lull_until_s = 0.0
+        self._is_lull = False
+        self._lull_p99s_s: deque[float] = deque(maxlen=_LULLS_KEPT)
         self._next_s = self._guaranteed_s = clock_s()
 
     def jobs(self) -> Mapping[str, Job]:
@@ -110,8 +139,9 @@ class Pacer(Part):
         if self._is_idle:
             self._is_idle = False
             self.rate = RATE_START
-        if len(self._latencies_s) < _SAMPLES_MAX:
-            self._latencies_s.append(latency_s)
+        latencies_s = self._lull_latencies_s if self._is_lull else self._latencies_s
+        if len(latencies_s) < _SAMPLES_MAX:
+            latencies_s.append(latency_s)
 
     async def admit(self, units: float = 1, *, rate_min: float = 0.0) -> None:
         """Wait until so much background work may be done, on average `units / rate` seconds.
@@ -132,7 +162,7 @@ class Pacer(Part):
     def _charge_s(self, units: float, rate_min: float) -> float:
         now_s = self._clock_s()
         begin_s = now_s - _BURST_S
-        next_s = max(self._next_s, begin_s) + units / self.rate
+        next_s = self._end_s(max(self._next_s, begin_s), units)
         guaranteed_s = max(self._guaranteed_s, begin_s) + units / rate_min if rate_min else math.inf
         if guaranteed_s < next_s:
             next_s = self._guaranteed_s = guaranteed_s
@@ -141,16 +171,36 @@ class Pacer(Part):
             self.units += units
         return next_s - now_s
 
+    def _end_s(self, begin_s: float, units: float) -> float:
+        """When some work is paid for: at the lowest rate during a lull, and the rest after it."""
+        if self._is_idle or not self._is_lull:
+            return begin_s + units / self.rate
+        lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
+        return begin_s + lull_units / RATE_MIN + (units - lull_units) / self.rate
+
     async def step(self) -> None:
-        """Wait, and adapt the rate if the window is over."""
-        await asyncio.sleep(WINDOW_S)
-        window_s = self._clock_s() - self._window_began_s
+        """Wait for the end of the window, and evaluate it."""
+        wall_s = self._wall_ms() / 1000
+        next_window = round(wall_s / WINDOW_S) + 1
+        await asyncio.sleep(next_window * WINDOW_S - wall_s)
+        lull_windows = max(LULL_WINDOWS - next_window % CYCLE_WINDOWS, 0)
+        units, self._units_before = self.units - self._units_before, self.units
+        if not self._is_lull:
+            self._end_window(units)
+        elif not lull_windows and len(self._lull_latencies_s) >= LULL_SAMPLES_MIN:
+            self._learn_quiet(_p99_s(sorted(self._lull_latencies_s)))
+            self._lull_latencies_s = []
+        self._is_lull = lull_windows > 0
+        self._lull_until_s = self._clock_s() + lull_windows * WINDOW_S
+
+    def _end_window(self, units: float) -> None:
+        window_s = self._window_s = self._window_s + WINDOW_S
+        units = self._window_units = self._window_units + units
         enough = len(self._latencies_s) >= SAMPLES_MIN
         if not enough and window_s < WINDOW_S_MAX:
             return
         latencies_s, self._latencies_s = self._latencies_s, []
-        units, self._units_before = self.units - self._units_before, self.units
-        self._window_began_s = self._clock_s()
+        self._window_s = self._window_units = 0.0
         if enough:
             self._adapt(sorted(latencies_s), units, window_s)
         else:
@@ -158,26 +208,27 @@ class Pacer(Part):
             self.rate = RATE_MAX
 
     def _adapt(self, latencies_s: Sequence[float], units: float, window_s: float) -> None:
-        """Adapt the rate to the latencies and the amount of background work in a window."""
-        self.p99_s = latencies_s[int(len(latencies_s) * 0.99)]
-        if not units or self.rate == RATE_MIN:
-            # So little work does not slow down requests. If they are slow, there is another cause.
-            self._learn_quiet()
+        """Adapt the rate to the sorted latencies and the amount of background work in a window."""
+        self.p99_s = _p99_s(latencies_s)
+        if not self._lull_p99s_s:
+            self._learn_quiet(self.p99_s)
         if not units:
-            self.rate = min(self.rate, RATE_START)
-        elif self.p99_s > self.target_s:
-            slower = 4 if self.p99_s > 2 * self.target_s else 2
-            self.rate = max(self.rate / slower, RATE_MIN)
-        elif units > self.rate * window_s / 2:
-            # With less work than permitted, low latencies do not show that the rate could be
-            # higher.
-            self.rate = min(GROWTH * self.rate, RATE_MAX)
+            self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
+            return
+        # A window is too short for a percentile. By shares, windows add up to one over time.
+        slow_share = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
+        factor = max(GROWTH ** (1 - slow_share / _SLOW_SHARE), 1 / _SLOWDOWN_MAX)
+        # With less work than permitted, low latencies do not show that the rate could be higher.
+        if factor < 1 or units > self.rate * window_s / 2:
+            self.rate = min(max(factor * self.rate, RATE_MIN), RATE_MAX)
 
-    def _learn_quiet(self) -> None:
-        known = self.quiet_p99_s or self.p99_s
-        self.quiet_p99_s = known + _QUIET_WEIGHT * (
-            min(self.p99_s, _QUIET_FACTOR_MAX * known) - known
-        )
+    def _learn_quiet(self, p99_s: float) -> None:
+        self._lull_p99s_s.append(p99_s)
+        self.quiet_p99_s = statistics.median_low(self._lull_p99s_s)
+
+
+def _p99_s(sorted_s: Sequence[float]) -> float:
+    return sorted_s[int(len(sorted_s) * (1 - _SLOW_SHARE))]
 
 
 class Allowance:

@@ -26,7 +26,7 @@ PAGE_BYTES_MAX: Final = 64 * 1024
 
 UNIT_BYTES: Final = 16 * 1024
 """So much is one unit of the pacer, whose lowest rate must not show in the latency of requests:
-it takes the latency at that rate as normal, and permits more on top."""
+it takes the latency in its lulls as normal, and permits more on top."""
 
 PAUSE_S_MAX: Final = 10.0
 """The longest pause that a peer can ask for."""

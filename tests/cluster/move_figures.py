@@ -5,6 +5,9 @@
 Three nodes are filled, so that a fourth has to copy the given amount. Meanwhile clients read and
 write values of 1 KiB in another bucket at fixed instants, from which their latency counts. The
 nodes need more than five times the amount on the disk of the temporary directory.
+
+Each phase tells how much of the CPU was idle, and how much the host of a virtual machine took away
+(Linux). Phases in which it took different shares cannot be compared.
 """
 
 import argparse
@@ -13,6 +16,7 @@ import gc
 import itertools
 import tempfile
 import time
+from collections import Counter
 from pathlib import Path
 from random import Random
 from statistics import quantiles
@@ -29,6 +33,12 @@ FOREGROUND_KEYS = 1000
 MOVE_S_MAX = 3600.0
 
 
+def _cpu_ticks():
+    kinds = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
+    _, *ticks = Path("/proc/stat").read_text().split(maxsplit=len(kinds) + 1)[:-1]
+    return Counter(dict(zip(kinds, map(int, ticks), strict=True)))
+
+
 class Foreground:
     """Reads and writes in equal parts, in an open loop."""
 
@@ -40,6 +50,7 @@ class Foreground:
     async def during(self, phase, work):
         """Load the cluster until `work` is done, tell the latencies, and return their p99."""
         taken_ms, failures, began_s = [], [], time.monotonic()
+        ticks_before = _cpu_ticks()
         async with asyncio.TaskGroup() as group:
             task = group.create_task(work)
             for due_s in itertools.count(began_s, 1 / self._rate):
@@ -49,10 +60,12 @@ class Foreground:
                     break
                 group.create_task(self._request(min(due_s, time.monotonic()), taken_ms, failures))
         percent = quantiles(taken_ms, n=100, method="inclusive")
+        ticks = _cpu_ticks() - ticks_before
         tell(
             f"{phase}: {time.monotonic() - began_s:.1f} s, {len(taken_ms)} requests,"
             f" {len(failures)} failed; p50 {percent[49]:.1f} ms, p99 {percent[98]:.1f} ms,"
-            f" max {max(taken_ms):.1f} ms"
+            f" max {max(taken_ms):.1f} ms; CPU idle {ticks['idle'] / ticks.total():.0%},"
+            f" stolen {ticks['steal'] / ticks.total():.0%}"
         )
         return percent[98]
 

@@ -1,17 +1,23 @@
 """The rate of background work depends on the latencies of clients."""
 
 import asyncio
+from random import Random
+from statistics import median, quantiles
 
 import pytest
 
 from dynamo.node.pacing import (
+    CYCLE_WINDOWS,
     GROWTH,
+    LULL_SAMPLES_MIN,
+    LULL_WINDOWS,
     RATE_MAX,
     RATE_MIN,
     RATE_START,
     SAMPLES_MIN,
     TARGET_FACTOR,
     TARGET_S_MIN,
+    WINDOW_S,
     Allowance,
     Pacer,
 )
@@ -19,11 +25,13 @@ from tests.simulation.loop import VirtualLoop, simulate
 
 
 def _pacer(loop: asyncio.AbstractEventLoop, p99_s_max: float = 0.1) -> Pacer:
-    return Pacer(loop.time, p99_s_max=p99_s_max)
+    """A pacer whose first lull comes as late as can be."""
+    offset_s = LULL_WINDOWS * WINDOW_S - loop.time()
+    return Pacer(loop.time, p99_s_max=p99_s_max, wall_ms=lambda: 1000 * (loop.time() + offset_s))
 
 
 async def _window(pacer: Pacer, latency_s: float, *, works: bool) -> None:
-    for _ in range(SAMPLES_MIN):
+    for _ in range(LULL_SAMPLES_MIN // LULL_WINDOWS):
         pacer.observe(latency_s)
     if works:
         pacer.units += int(pacer.rate)
@@ -143,28 +151,149 @@ def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
     assert simulate(main) == [TARGET_S_MIN, TARGET_FACTOR * 0.02, 0.1]
 
 
-def test_one_stall_hardly_raises_the_target() -> None:
-    async def main(loop: VirtualLoop) -> float:
+async def _cycles(pacer, count, latency_s):
+    for _ in range(count * CYCLE_WINDOWS):
+        await _window(pacer, latency_s, works=True)
+
+
+def test_one_stall_does_not_raise_the_target():
+    async def main(loop):
         pacer = _pacer(loop)
-        await _window(pacer, 0.01, works=False)
+        await _cycles(pacer, 1, 0.01)
         before_s = pacer.target_s
-        await _window(pacer, 1.0, works=False)
+        await _cycles(pacer, 1, 1.0)
         return pacer.target_s / before_s
 
-    assert simulate(main) < 1.25
+    assert simulate(main) == 1
 
 
-def test_latencies_at_the_lowest_rate_become_the_new_normal() -> None:
-    async def main(loop: VirtualLoop) -> tuple[float, float]:
-        pacer = _pacer(loop, p99_s_max=1.0)
-        await _window(pacer, 0.01, works=False)
-        for _ in range(30):
-            await _window(pacer, 0.05, works=True)
+@pytest.mark.parametrize("latency_s", [0.005, 0.05])
+def test_the_target_follows_a_change_of_the_load(latency_s):
+    async def main(loop):
+        pacer = _pacer(loop)
+        await _cycles(pacer, 10, 0.01)
+        await _cycles(pacer, 4, latency_s)
         return pacer.target_s, pacer.rate
 
     target_s, rate = simulate(main)
-    assert target_s > 0.05
-    assert rate > RATE_MIN
+    assert target_s == TARGET_FACTOR * latency_s
+    assert rate > RATE_START
+
+
+def test_a_pause_in_the_work_costs_little_of_the_rate():
+    async def main(loop):
+        pacer = _pacer(loop)
+        await _cycles(pacer, 2, 0.01)
+        before = pacer.rate
+        await _window(pacer, 0.01, works=False)
+        after_one = pacer.rate
+        for _ in range(3 * CYCLE_WINDOWS):
+            await _window(pacer, 0.01, works=False)
+        return before / after_one, pacer.rate
+
+    assert simulate(main) == (pytest.approx(GROWTH), RATE_START)
+
+
+def test_large_work_in_a_lull_is_slow_only_until_its_end():
+    async def main(loop):
+        pacer = _pacer(loop)
+        for _ in range(CYCLE_WINDOWS - LULL_WINDOWS):
+            await _window(pacer, 0.01, works=True)
+        return pacer.charge_ms(RATE_MIN / 2), pacer.charge_ms(pacer.rate + RATE_MIN / 2)
+
+    assert simulate(main) == pytest.approx((500, 2000), abs=60)
+
+
+def test_a_node_without_requests_has_no_lulls():
+    async def main(loop):
+        pacer = _pacer(loop)
+        pauses_ms = []
+        for _ in range(3 * CYCLE_WINDOWS):
+            await pacer.step()
+            pauses_ms.append(pacer.charge_ms(RATE_MIN))
+        return pauses_ms[CYCLE_WINDOWS:]
+
+    assert not any(simulate(main))
+
+
+def test_work_that_delays_nobody_is_fast_with_few_requests_and_a_long_tail():
+    async def main(loop):
+        pacer, rng, rates = _pacer(loop), Random(1), []
+        for _ in range(200 * CYCLE_WINDOWS):
+            for _ in range(SAMPLES_MIN // LULL_WINDOWS):
+                pacer.observe(rng.lognormvariate(-6, 1))
+            pacer.units += pacer.rate
+            await pacer.step()
+            rates.append(pacer.rate)
+        return median(rates)
+
+    assert simulate(main) > 10 * RATE_MIN
+
+
+class SharedMachine:
+    """Three nodes with endless background work, which slows down the requests of all of them."""
+
+    REQUESTS_PER_S = 100
+    MEAN_S = 0.002
+    UNITS_PER_S_MAX = 2000
+    """The requests get no time at all with so much work."""
+
+    def __init__(self, loop, seed):
+        self.latencies_s = []
+        self._loop = loop
+        self._rng = Random(seed)
+        self._worked_s = []
+        self._tasks = []
+        self.pacers = [self._pacer(self._rng.uniform(0, 0.05)) for _ in range(3)]
+
+    def _pacer(self, clock_error_s):
+        now_s = self._loop.time
+        return Pacer(now_s, p99_s_max=1.0, wall_ms=lambda: 1000 * (now_s() + clock_error_s))
+
+    def begin(self, job):
+        async def repeat(pacer):
+            while True:
+                await job(pacer)
+
+        self._tasks += [self._loop.create_task(repeat(pacer)) for pacer in self.pacers]
+
+    async def request(self, pacer):
+        await asyncio.sleep(self._rng.expovariate(self.REQUESTS_PER_S))
+        self._worked_s = [at_s for at_s in self._worked_s if at_s > self._loop.time() - 0.05]
+        free_share = max(1 - 4 * len(self._worked_s) / 0.05 / self.UNITS_PER_S_MAX, 0.01)
+        self.latencies_s.append(self._rng.expovariate(free_share / self.MEAN_S))
+        pacer.observe(self.latencies_s[-1])
+
+    async def work(self, pacer):
+        await pacer.admit(4)
+        self._worked_s.append(self._loop.time())
+
+    async def p99_s_during(self, duration_s):
+        self.latencies_s = []
+        await asyncio.sleep(duration_s)
+        return quantiles(self.latencies_s, n=100)[98]
+
+    async def stop(self):
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_nodes_that_slow_each_other_down_hold_the_target_together(seed):
+    async def main(loop):
+        machine = SharedMachine(loop, seed)
+        machine.begin(Pacer.step)
+        machine.begin(machine.request)
+        before_s = await machine.p99_s_during(30)
+        machine.begin(machine.work)
+        during_s = await machine.p99_s_during(120)
+        await machine.stop()
+        return during_s / before_s, sum(pacer.units for pacer in machine.pacers) / 120
+
+    factor, units_per_s = simulate(main)
+    assert factor < 1.5
+    assert units_per_s > 3 * 3 * RATE_MIN
 
 
 def test_work_with_a_guaranteed_rate_does_not_delay_other_work() -> None:
