@@ -18,6 +18,7 @@ import msgspec
 from dynamo.core.buckets.property_rules import coerced
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Address, NodeId
+from dynamo.core.moves.waves import WAVE_BYTES_MAX
 from dynamo.errors import ConfigError
 
 HASH_NAME: Final = "mmh3_x64_128"
@@ -72,6 +73,9 @@ _Bytes = Annotated[
     msgspec.Meta(
         ge=2**20, le=2**46, description="a whole number of bytes, 1 MiB (1048576) to 64 TiB"
     ),
+]
+_WaveBytes = Annotated[
+    int, msgspec.Meta(ge=1, le=2**46, description="a whole number of bytes, 1 to 64 TiB")
 ]
 _StateBytes = Annotated[
     int,
@@ -270,7 +274,9 @@ class NodeConfig:
         anti_entropy_interval_s: seconds between comparisons with a peer.
         tombstone_collection: whether keys that are deleted on all replicas are forgotten.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
-            requests is above this, in milliseconds, or above 1.5 times its value without such work.
+            requests is above this, in milliseconds, or above 1.25 times its value without it.
+        wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
+            setting of the node that proposes the wave counts.
         clock_offset_s: for experiments: seconds by which this node's wall clock is wrong. Timeouts
             and intervals are not affected.
         log_level: the lowest level that is logged.
@@ -312,6 +318,7 @@ class NodeConfig:
     anti_entropy_interval_s: _Seconds = 5.0
     tombstone_collection: _Switch = True
     foreground_p99_ms_max: _Milliseconds = 100.0
+    wave_bytes_max: _WaveBytes = WAVE_BYTES_MAX
     clock_offset_s: _ClockOffset = 0.0
     log_level: _LogLevel = "info"
     log_format: _LogFormat = "text"

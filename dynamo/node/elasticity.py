@@ -89,14 +89,14 @@ class Elasticity:
         )
         self.surveys = Surveys(view, send, self._progress)
         proposer = Proposer(view, self.voter, send, publisher, rng)
-        self.plans = Plans(view, self.surveys, proposer)
+        self.plans = Plans(view, self.surveys, proposer, config.wave_bytes_max)
         self.parts: list[Part] = [
             self.voter,
             self.copying,
             self.leaving,
             self.surveys,
             self.plans,
-            Steering(view, self.surveys, proposer, clock_s),
+            Steering(view, self.surveys, proposer, clock_s, config.wave_bytes_max),
             Inventory(
                 stores.trees,
                 pacer,
@@ -116,6 +116,7 @@ class Elasticity:
             copied=frozenset(copying.copied),
             copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
             obstacle=copying.obstacle,
+            failing=copying.failing,
             is_empty=self.leaving.is_empty,
             is_undecided=self.voter.is_undecided,
             refills=self._refill.nodes_left > 0,

@@ -191,6 +191,7 @@ class Node:
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
         self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
+        self.maintenance.anti_entropy.is_urgent = lambda: not self.stores.refill.is_over
         self.elasticity = self._make_elasticity(publisher)
         self._leaving = self.elasticity.leaving
         self.plans = self.elasticity.plans

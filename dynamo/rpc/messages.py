@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, get_type_hints
 
 from dynamo.errors import ProtocolError
 
-PROTOCOL_VERSION = 6
+PROTOCOL_VERSION = 7
 
 MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""

@@ -21,6 +21,11 @@ KEYS = int(os.environ.get("DYNAMO_GROWTH_KEYS", "3000"))
 MOVE_S_MAX = 200.0
 
 
+def in_waves(config):
+    """A key takes about 150 bytes, so each move has a few waves."""
+    return replace(config, wave_bytes_max=20 * KEYS)
+
+
 def waiting(config):
     return replace(config, join="ask")
 
@@ -58,6 +63,7 @@ class Operator:
 
             before = await copied()
             await self.change(**changes)
+            assert any(move["queued"] for move in (await self._client.cluster())["moves"])
             await eventually(has_begun, within_s=MOVE_S_MAX, what="some keys are copied")
 
     async def kill(self, name):
@@ -84,7 +90,7 @@ class Operator:
 async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (
-        LocalCluster(tmp_path, nodes=3, base_port=free_base_port(7)) as cluster,
+        LocalCluster(tmp_path, nodes=3, base_port=free_base_port(7), adjust=in_waves) as cluster,
         Client(cluster.urls[:1]) as client,
     ):
         operator = Operator(cluster, client, witnesses)

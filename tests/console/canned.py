@@ -41,8 +41,10 @@ async def thirty_nodes(tab):
             majority=Majority(needed=15, reached=28),
             zones_shared=[],
             moves=[
-                Move(partition=12 * i, from_=replicas[12 * i][:1], to=["n30"], done=int(i < 5))
-                for i in range(20)
+                Move(
+                    partition=p, from_=replicas[p][:1], to=["n30"], done=int(p < 60), queued=p > 170
+                )
+                for p in [*range(0, 228, 12), 255]
             ],
             nodes=[],
         ),

@@ -112,6 +112,8 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await tab.shows("2 partitions wait for n17")
     await page.get_by_role("slider").press("Home")
     await tab.shows("n30 is copying", ".stops")
+    await page.get_by_role("slider").press("End")
+    await tab.shows("n30 will copy", ".stops")
     await page.get_by_text("How evenly").click()
     await tab.click("n9")
     await expect(page.locator(".cells [class^=node-]")).to_have_count(1)

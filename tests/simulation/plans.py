@@ -97,6 +97,9 @@ def draw(seed: int) -> Plan:
     if not plan.has_losses and rng.random() < 0.4:
         reshapes = replace(reshapes, kinds=[*kinds, RESIZE])
         plan = replace(plan, mix=replace(plan.mix, follows_n_val=True))
+    if rng.random() < 0.5:  # the smallest waves
+        settings = replace(plan.options.settings, wave_bytes_max=1)
+        plan = replace(plan, options=replace(plan.options, settings=settings))
     return replace(plan, troubles=replace(troubles, kinds=faults), reshapes=reshapes)
 
 

@@ -34,9 +34,9 @@ NEW_MACHINES_MAX = 3
 
 
 def _copied(node):
-    """The share of its moving partitions that a node has copied; None if it has none."""
+    """The share of its joint partitions that a node has copied; None if it has none."""
     placement = node.ring.placement
-    mine = placement and sum(node.view.me in nodes for nodes in placement.targets.values())
+    mine = placement and sum(node.view.me in nodes for nodes in placement.joint.values())
     return len(node.elasticity.copying.copied) / mine if mine else None
 
 
@@ -45,6 +45,7 @@ STAGES = {
     "joint": lambda node, epoch: node.ring.epoch > epoch and node.ring.placement.targets,
     "half copied": lambda node, epoch: 0 < (_copied(node) or 0) < 1,
     "compared": lambda node, epoch: _copied(node) == 1,
+    "between waves": lambda node, epoch: node.ring.epoch > epoch + 1 and node.ring.placement.queued,
     "switched": lambda node, epoch: node.ring.epoch > epoch and not node.ring.placement.targets,
 }
 """Whether a node is at that point of a move which began after an epoch."""

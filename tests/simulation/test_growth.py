@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import NodeConfig
+from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.moves.changes import Changes
+from dynamo.core.moves.waves import WAVE_COPIES_MIN
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest
 from dynamo.node.placement import steering
@@ -28,6 +30,8 @@ from tests.simulation.world import Options, World, until
 pytestmark = pytest.mark.simulation
 
 ASKS = NodeConfig(node_id=NodeId("any"), data_dir=Path("any"), join="ask")
+
+IN_WAVES = replace(ASKS, join="auto", wave_bytes_max=1)
 
 MIX = Mix(
     clients=4,
@@ -88,6 +92,23 @@ def test_nodes_that_join_hide_no_write(seed):
         assert is_held_by(world, *world.names)
 
     in_world(seed, Options(nodes=6), scenario)
+
+
+def test_a_move_in_waves_hides_no_write():
+    async def scenario(world):
+        await world.start_all()
+
+        async def grow():
+            await world.start(world.add_machine())
+            await world.all_well()
+
+        await under_load(world, grow)
+        assert is_held_by(world, *world.names)
+        placements = [decode_placement(fact) for [fact] in world.placements.values()]
+        assert max(len(placement.joint) for placement in placements) == WAVE_COPIES_MIN
+        assert max(len(placement.targets) for placement in placements) > 2 * WAVE_COPIES_MIN
+
+    in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -178,7 +199,7 @@ def test_a_move_goes_on_after_all_nodes_lost_power(stage):
         assert is_held_by(world, *world.names)
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
 
 
 def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
@@ -258,6 +279,55 @@ def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_cut_link_holds_up_only_its_partitions_and_is_named():
+    async def scenario(world):
+        await filled(world)
+        new = world.add_machine()
+        world.network.cut(new, "n2", Cut.REFUSE)
+        await world.start(new)
+
+        def only_those_of_n2_move():
+            placement = world.node("n1").ring.placement
+            return new in placement.voters and all(
+                "n2" in placement.replicas[partition] for partition in placement.targets
+            )
+
+        await until(only_those_of_n2_move, within_s=120)
+        [wait] = (await status(world)).waits
+        assert (wait.node, "n2" in wait.reason) == (new, True)
+
+    in_world(1, Options(nodes=5, partitions=32, settings=IN_WAVES), scenario)
+
+
+def test_the_time_left_includes_the_waits_between_waves():
+    async def scenario(world):
+        await filled(world)
+        await world.start(world.add_machine())
+        await until(lambda: world.node("n1").ring.placement.copies_done >= 12, within_s=30)
+        left_s, began_s = (await status(world)).left_s, world.loop.time()
+        await until(lambda: not world.node("n1").ring.placement.targets, within_s=30)
+        assert 0.5 < left_s / (world.loop.time() - began_s) < 1.5
+
+    in_world(1, Options(nodes=3, partitions=64, settings=IN_WAVES), scenario)
+
+
+def test_a_refill_is_not_slowed_down_by_the_epochs_of_a_move():
+    async def scenario(world):
+        await filled(world)
+        await stuck_join(world)
+        world.crash("n3")
+        world.crash("n2")
+        world.wipe("n2")
+        await world.start("n2")
+        await until(lambda: world.node("n2").stores.refill.nodes_left == 1, within_s=300)
+        await stuck_join(world)
+        await world.start("n3")
+        await until(lambda: world.node("n2").stores.refill.is_over, within_s=30)
+
+    seldom = replace(ASKS, join="auto", anti_entropy_interval_s=100.0)
+    in_world(1, Options(nodes=6, settings=seldom), scenario)
 
 
 def test_a_joiner_that_stays_away_is_given_up(monkeypatch):

@@ -101,6 +101,7 @@ class Placement:
         replicas: for each partition the nodes that serve it. A bucket with n replicas uses the
             first n of them.
         targets: for each partition that moves, the nodes that will serve it.
+        queued: those of them that have not begun, and have only their old set (`moves/waves.py`).
         changed: the epoch in which the sets of each partition changed last: its stage.
         counts: the numbers of replicas of the buckets.
         resizing: the moving partitions whose old sets go by the former counts.
@@ -113,6 +114,7 @@ class Placement:
     members: Mapping[NodeId, Seat]
     replicas: Sequence[Replicas]
     targets: Mapping[int, Replicas]
+    queued: frozenset[int] = frozenset()
     changed: Sequence[int]
     counts: Counts = field(default_factory=dict)
     resizing: frozenset[int] = frozenset()
@@ -121,18 +123,23 @@ class Placement:
     has_grown: bool = True
 
     @cached_property
+    def joint(self) -> Mapping[int, Replicas]:
+        """The targets of the partitions that have two sets now."""
+        return {p: nodes for p, nodes in self.targets.items() if p not in self.queued}
+
+    @cached_property
     def voters(self) -> frozenset[NodeId]:
         """The members that serve a partition. They decide the next epoch."""
         return frozenset().union(*self.replicas)
 
     @cached_property
     def nodes(self) -> frozenset[NodeId]:
-        """The members that serve or copy a partition."""
+        """The members that serve a partition, or are to copy one."""
         return self.voters.union(*self.targets.values())
 
     @cached_property
     def joiners(self) -> frozenset[NodeId]:
-        """The members that copy partitions, and serve none yet."""
+        """The members that are to copy partitions, and serve none yet."""
         return (self.nodes - self.voters) & self.staying
 
     @cached_property
@@ -203,9 +210,12 @@ class Placement:
             counts=[(prefix, *count) for prefix, count in sorted(self.counts.items())],
             resizing=sorted(self.resizing),
             copies_done=self.copies_done,
+            queued=sorted(self.queued),
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
-        return Fact(NAME, version, msgspec.msgpack.encode(body))
+        # Facts are compared by their bytes, and those of format 5 end before `queued`.
+        fields = msgspec.structs.astuple(body)[: None if self.queued else -1]
+        return Fact(NAME, version, msgspec.msgpack.encode(fields))
 
 
 def first(
@@ -238,6 +248,7 @@ class _Body(msgspec.Struct, array_like=True, kw_only=True):
     counts: list[tuple[Annotated[bytes, msgspec.Meta(min_length=1)], _N, _N]]
     resizing: list[_Number]
     copies_done: _Number
+    queued: list[_Number] = []
 
 
 @lru_cache(maxsize=4)  # it is checked when it is heard, and used when it is stored
@@ -256,6 +267,7 @@ def decode_placement(fact: Fact) -> Placement:
             members=dict(body.members),
             replicas=[tuple(map(node_at, nodes)) for nodes in body.replicas],
             targets={p: tuple(map(node_at, nodes)) for p, nodes in body.targets.items()},
+            queued=frozenset(body.queued),
             changed=body.changed,
             counts={prefix: ReplicaCount(n, former) for prefix, n, former in body.counts},
             resizing=frozenset(body.resizing),
@@ -278,6 +290,7 @@ def _is_consistent(placement: Placement) -> bool:
         and 0 < max(placement.changed) <= placement.epoch < EPOCH_MAX
         and all(map(is_node_id, placement.members))
         and all(partition < partitions for partition in placement.targets)
-        and placement.resizing <= placement.targets.keys()
+        and placement.queued <= placement.targets.keys()
+        and placement.resizing <= placement.joint.keys()
         and all(len(set(nodes)) == len(nodes) for nodes in (*placement.replicas, *placement.wanted))
     )

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from mmh3 import hash64
 
-from dynamo.core.cluster.placement import Placement
+from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread_over_zones
 from dynamo.core.ids import NodeId
@@ -131,7 +131,7 @@ class Ring:
 
     def is_moving(self, partition: int) -> bool:
         """Whether new replicas are copying a partition."""
-        return self.placement is not None and partition in self.placement.targets
+        return self.placement is not None and partition in self.placement.joint
 
     def preference_list(
         self, partition: int, n: int, count: ReplicaCount | None = None
@@ -184,8 +184,9 @@ class Ring:
         old = placement.replicas[partition][
             : former_n if partition in placement.resizing else new_n
         ]
-        new = placement.wanted[partition][:new_n]
-        nodes = tuple(dict.fromkeys((*old, *new, *self._walk(placement, partition))))
+        listed = placement.joint.get(partition, placement.replicas[partition])
+        new = listed[:new_n]
+        nodes = tuple(dict.fromkeys((*old, *new, *self._walk(placement, partition, listed))))
         # Until the placement has followed a higher n_val, the next nodes hold the further copies.
         primaries = nodes[: max(len({*old, *new}), n)]
         is_settled = len(old) == len(new) == len(primaries) <= n
@@ -197,9 +198,9 @@ class Ring:
             slots=tuple(Slot(node) for node in primaries),
         )
 
-    def _walk(self, placement: Placement, partition: int) -> list[NodeId]:
-        """All members that stay, in the order in which a partition prefers them."""
-        staying, listed = self._staying, placement.wanted[partition]
+    def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:
+        """The listed nodes and all that stay, in the order in which a partition prefers them."""
+        staying = self._staying
         start = (partition * _SPREAD >> 7) % max(len(staying), 1)
         walk = [*dict.fromkeys((*listed, *staying[start:], *staying[:start]))]
         return [*listed, *spread_over_zones(walk, lambda node: placement.members[node].zone)]

@@ -7,6 +7,7 @@ from dynamo.core.cluster.replica_counts import NVals, following
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
 from dynamo.core.moves.survey import Survey
+from dynamo.core.moves.waves import WAVE_BYTES_MAX, in_waves
 
 
 def due(
@@ -16,6 +17,7 @@ def due(
     may_admit: bool,
     may_switch_some: bool,
     overdue: Collection[NodeId] = (),
+    wave_bytes_max: int = WAVE_BYTES_MAX,
 ) -> Placement | None:
     """The next placement; None if the current one is right.
 
@@ -25,7 +27,27 @@ def due(
         may_admit: whether new nodes are taken in now, or others may be about to come.
         may_switch_some: whether an epoch is worth it for only a part of what moves.
         overdue: joiners that have been away for too long.
+        wave_bytes_max: of the joint partitions that one node has to copy.
     """
+    placement = survey.placement
+    after = _next(survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some)
+    if after is not None:
+        return in_waves(after, survey, wave_bytes_max)
+    if placement.queued and may_switch_some:
+        after = in_waves(transitions.seated(placement, placement.members), survey, wave_bytes_max)
+        if after.queued != placement.queued:
+            return after
+    return None
+
+
+def _next(
+    survey: Survey,
+    n_vals: NVals,
+    overdue: Collection[NodeId],
+    *,
+    may_admit: bool,
+    may_switch_some: bool,
+) -> Placement | None:
     placement, members = survey.placement, survey.members
     if placement.is_of_tokens:
         return transitions.recorded(placement, members, n_vals.now) if survey.is_unanimous else None
@@ -38,8 +60,8 @@ def due(
         members = with_enough_staying(members | joining, placement.n_max)
         return transitions.dealt(placement, members)
 
-    copied = [partition for partition in placement.targets if not survey.behind(partition)]
-    if copied and (may_switch_some or len(copied) == len(placement.targets)):
+    copied = [partition for partition in placement.joint if not survey.behind(partition)]
+    if copied and (may_switch_some or len(copied) == len(placement.joint)):
         return transitions.switched(placement, members, copied)
 
     if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):

@@ -7,14 +7,13 @@ estimates that take all copies for equally large.
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
-from statistics import median_low
 from typing import Final, Literal
 
 import msgspec
 
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey
+from dynamo.core.moves.survey import Progress, Survey, copy_bytes
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
 """The pace of one node in a preview. The real one depends on the load; a status has it."""
@@ -49,12 +48,16 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
-    """A moving partition: who loses it, who gains it, and the share of its nodes that is done."""
+    """A moving partition: who loses it, who gains it, and the share of its nodes that is done.
+
+    If it is `queued`, it waits for a later wave.
+    """
 
     partition: int
     from_: list[NodeId] = msgspec.field(name="from")
     to: list[NodeId]
     done: float
+    queued: bool = False
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,7 +132,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
         copies=sum(map(len, placement.wanted)),
         copies_moving=left.total(),
         copies_done=placement.copies_done + _incoming(placement).total() - left.total(),
-        bytes_left=left.total() * _copy_bytes(placement, told),
+        bytes_left=left.total() * copy_bytes(placement, told),
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
         waiting=sorted([*survey.strangers, *paused]),
         waits=waits,
@@ -146,13 +149,13 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> Preview:
     """What it means if `after` is decided."""
-    incoming, copy_bytes = _incoming(after), _copy_bytes(after, told)
+    incoming, each_bytes = _incoming(after), copy_bytes(after, told)
     return Preview(
         plan=plan,
         copies=sum(map(len, after.wanted)),
         copies_moving=incoming.total(),
-        moving_bytes=incoming.total() * copy_bytes,
-        duration_s=round(max(incoming.values(), default=0) * copy_bytes / ASSUMED_BYTES_PER_S, 1),
+        moving_bytes=incoming.total() * each_bytes,
+        duration_s=round(max(incoming.values(), default=0) * each_bytes / ASSUMED_BYTES_PER_S, 1),
         assumed_bytes_per_s=ASSUMED_BYTES_PER_S,
         risks=_risks(after, told),
         nodes=shares_of(after, told),
@@ -163,7 +166,7 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
     """The part of each member."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.wanted for node in nodes)
-    incoming, copy_bytes = _incoming(placement), _copy_bytes(placement, told)
+    incoming, each_bytes = _incoming(placement), copy_bytes(placement, told)
     live = (nodes - placement.gone for nodes in _holders(placement, told))
     last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
     return [
@@ -175,8 +178,8 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
             copies_now=now[node],
             copies_then=then[node],
             bytes_now=told[node].held_bytes if node in told else None,
-            bytes_then=then[node] * copy_bytes,
-            incoming_bytes=incoming[node] * copy_bytes,
+            bytes_then=then[node] * each_bytes,
+            incoming_bytes=incoming[node] * each_bytes,
             room_bytes=told[node].room_bytes if node in told else None,
             last_copies=last[node],
         )
@@ -214,12 +217,6 @@ def _incoming(placement: Placement) -> Counter[NodeId]:
     return Counter(node for p in placement.targets for node in placement.newcomers(p))
 
 
-def _copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
-    """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
-    now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
-    return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
-
-
 def _move(placement: Placement, partition: int, behind: int) -> Move:
     new = placement.targets[partition]
     return Move(
@@ -227,19 +224,34 @@ def _move(placement: Placement, partition: int, behind: int) -> Move:
         from_=[node for node in placement.replicas[partition] if node not in new],
         to=placement.newcomers(partition),
         done=round(1 - behind / len(new), 2),
+        queued=partition in placement.queued,
     )
 
 
 def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
-    told, held_up = survey.told, Counter[NodeId]()
+    held_up, reasons = Counter[NodeId](), dict[NodeId, str]()
     for partition, nodes in behind.items():
         if nodes:
-            silent = {*nodes, *survey.placement.replicas[partition]} - told.keys() - survey.removed
-            held_up.update(silent or [n for n in nodes if n in told and told[n].obstacle])
+            found = _obstacles(survey, partition, nodes)
+            held_up.update(found.keys())
+            reasons |= found
     return [
-        Wait(node=n, partitions=count, reason=told[n].obstacle if n in told else "does not answer")
-        for n, count in sorted(held_up.items())
+        Wait(node=n, partitions=count, reason=reasons[n]) for n, count in sorted(held_up.items())
     ]
+
+
+def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[NodeId, str]:
+    """The nodes that hold up a partition, each with its reason."""
+    told, old = survey.told, {*survey.placement.replicas[partition]} - survey.removed
+    if silent := old.union(behind) - told.keys() - survey.removed:
+        return dict.fromkeys(silent, "does not answer")
+    found = {}
+    for node in told.keys() & behind:
+        if told[node].obstacle and partition not in survey.placement.queued:
+            found[node] = told[node].obstacle
+        elif failing := sorted(told[node].failing & old):
+            found[node] = told[node].obstacle or f"cannot reach {', '.join(failing)}"
+    return found
 
 
 def _zones_shared(placement: Placement) -> list[int]:

@@ -1,7 +1,9 @@
 """What the nodes have just told of themselves, and what follows from it for a placement."""
 
+from collections import Counter
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
+from statistics import median_low
 from typing import Annotated
 
 import msgspec
@@ -23,6 +25,7 @@ class Progress:
         copied: the moving partitions of which it has all that their old replicas had.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
         obstacle: why its last attempt to copy failed; "" if it did not.
+        failing: the members that it cannot reach, or from which its last attempt to copy failed.
         is_empty: it leaves, holds nothing, and takes nothing any more.
         is_undecided: it has accepted a placement without hearing whether that was decided.
         refills: it lost its disk, and may not have all its data back.
@@ -37,6 +40,7 @@ class Progress:
     copied: frozenset[int] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
     obstacle: Annotated[str, msgspec.Meta(max_length=200)] = ""
+    failing: frozenset[NodeId] = frozenset()
     is_empty: bool = False
     is_undecided: bool = False
     refills: bool = False
@@ -60,6 +64,12 @@ def decode_progress(data: bytes) -> Progress:
         return msgspec.msgpack.decode(data, type=Progress)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise CodecError(f"not a node's progress: {error}") from error
+
+
+def copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
+    """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
+    now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
+    return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,9 +4,9 @@
                                       |----------> settled {O}       given up
                                       '----------> moving {O, M'}    another target
 
-Every step keeps one of the sets of each partition, which the proof in `core/cluster/placement.py`
-needs. Any other order of a partition's nodes is a move too, since buckets with fewer replicas use
-only the first ones.
+A partition that is queued for its move (`waves.py`) is still {O}. Every step keeps one of the
+sets of each partition, which the proof in `core/cluster/placement.py` needs. Any other order of a
+partition's nodes is a move too, since buckets with fewer replicas use only the first ones.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -75,7 +75,7 @@ def with_successors(
 
 
 def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
-    """Partitions begin to move to these nodes."""
+    """Partitions begin to move to these nodes: all at once, until `in_waves` queues some."""
     after = seated(placement, members)
     targets = {
         partition: nodes
@@ -83,11 +83,13 @@ def moved(placement: Placement, members: Members, wanted: Sequence[Replicas]) ->
         if nodes != placement.replicas[partition] or partition in placement.resizing
     }
     changed = [
-        epoch if targets.get(partition) == placement.targets.get(partition) else after.epoch
+        epoch if targets.get(partition) == placement.joint.get(partition) else after.epoch
         for partition, epoch in enumerate(placement.changed)
     ]
     copies_done = placement.copies_done if targets else 0
-    return replace(after, targets=targets, changed=changed, copies_done=copies_done)
+    return replace(
+        after, targets=targets, queued=frozenset(), changed=changed, copies_done=copies_done
+    )
 
 
 def resized(placement: Placement, members: Members, counts: Counts) -> Placement:
@@ -105,6 +107,7 @@ def resized(placement: Placement, members: Members, counts: Counts) -> Placement
 
 def switched(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
     """The new replicas of these partitions serve them alone."""
+    assert placement.queued.isdisjoint(partitions), "a move is joint before it ends"
     after = seated(placement, members)
     replicas, changed, targets = [*after.replicas], [*after.changed], {**after.targets}
     for partition in partitions:

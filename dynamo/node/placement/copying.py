@@ -58,7 +58,7 @@ class Copying(Part):
     Attributes:
         obstacle: why the last attempt failed; "" if it did not.
         copies: the partitions that were copied in the current or the last move.
-        copying_s: the time that these took.
+        copying_s: the time that these took, with the waits between waves.
     """
 
     def __init__(
@@ -84,6 +84,9 @@ class Copying(Part):
         self._call_timeout_s = call_timeout_s
         self._keys_copied = 0
         self._moving: dict[int, _Copy] = {}
+        self._queued = 0
+        self._failed: set[NodeId] = set()
+        self._timed_s = 0.0
         self._changed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
@@ -96,7 +99,7 @@ class Copying(Part):
             Gauge(
                 "move_partitions_left",
                 "moving partitions that this node has yet to copy or compare",
-                lambda: len(self._moving) - len(self.copied),
+                lambda: self._queued + len(self._moving) - len(self.copied),
             ),
             Count("move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied),
         ]
@@ -106,10 +109,17 @@ class Copying(Part):
         """The moving partitions of which this node has all that the old replicas had."""
         return [partition for partition, copy in self._moving.items() if not copy.sources]
 
+    @property
+    def failing(self) -> frozenset[NodeId]:
+        """The nodes that cannot be copied from now."""
+        placement = self._view.ring.placement
+        voters = placement.voters if placement and placement.targets else frozenset()
+        return voters.difference(self._view.reachable).union(self._failed)
+
     def _on_placement(self) -> None:
         placement, me = self._view.placement, self._view.me
         before, self._moving = self._moving, {}
-        for partition, nodes in placement.targets.items():
+        for partition, nodes in placement.joint.items():
             if me not in nodes:
                 continue
             copy, stage = before.get(partition), placement.changed[partition]
@@ -119,8 +129,13 @@ class Copying(Part):
             for node in placement.gone:
                 copy.sources.pop(node, None)
             self._moving[partition] = copy
-        if self._moving and not before:
-            self.obstacle, self.copies, self.copying_s = "", 0, 0.0
+        was_queued = self._queued
+        self._queued = sum(me in placement.targets[partition] for partition in placement.queued)
+        if (self._moving or self._queued) and not (before or was_queued):
+            self.copies, self.copying_s, self._timed_s = 0, 0.0, self._clock_s()
+        self._failed &= {node for copy in self._moving.values() for node in copy.sources}
+        if not self._failed:
+            self.obstacle = ""
         self._changed.set()
 
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
@@ -143,22 +158,28 @@ class Copying(Part):
         replicas, reachable = self._view.placement.replicas, self._view.reachable
         queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
         await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
-        if not self._changed.is_set():
+        if not self._changed.is_set() and len(self.copied) < len(self._moving):
             await asyncio.sleep(RETRY_S)
+            self._timed_s = self._clock_s()  # a stall says nothing about the pace
 
     async def _work(self, queue: deque[int]) -> None:
         while queue and not self._changed.is_set():
-            partition, began_s = queue.popleft(), self._clock_s()
+            partition = queue.popleft()
             copy = self._moving[partition]
             for source in [node for node in copy.sources if node in self._view.reachable]:
                 try:
                     await self._compare(partition, copy, source)
+                    self._failed.discard(source)
                     self.obstacle = ""
                 except DynamoError as error:
+                    self._failed.add(source)
                     self.obstacle = f"cannot copy from {source}: {error}"[:200]
                     log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
-            self.copies += copy.is_new and not copy.sources
-            self.copying_s += (self._clock_s() - began_s) / PARTITIONS_AT_ONCE
+            if copy.is_new and not copy.sources:
+                now_s = self._clock_s()
+                self.copies += 1
+                self.copying_s += now_s - self._timed_s
+                self._timed_s = now_s
 
     async def _compare(self, partition: int, copy: _Copy, source: NodeId) -> None:
         """Fetch what a source has and this node lacks, unless the partition gets other sets.

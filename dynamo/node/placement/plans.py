@@ -16,6 +16,7 @@ from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, check_can_decide, planned
 from dynamo.core.moves.due import lacks_counts
 from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
+from dynamo.core.moves.waves import WAVE_BYTES_MAX, in_waves
 from dynamo.errors import BadRequest, PlacementPassed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
@@ -33,10 +34,17 @@ class Plans(Part):
     All methods raise `NotReady` while the cluster has no placement.
     """
 
-    def __init__(self, view: ClusterView, surveys: Surveys, proposer: Proposer) -> None:
+    def __init__(
+        self,
+        view: ClusterView,
+        surveys: Surveys,
+        proposer: Proposer,
+        wave_bytes_max: int = WAVE_BYTES_MAX,
+    ) -> None:
         self._view = view
         self._surveys = surveys
         self._proposer = proposer
+        self._wave_bytes_max = wave_bytes_max
         self._plans: dict[str, bytes] = {}
 
     def handlers(self) -> Handlers:
@@ -73,7 +81,7 @@ class Plans(Part):
         after = planned(changes, survey)
         if _id_of(changes, survey.placement, after) != plan:
             raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
-        await self._decide(survey.placement, after)
+        await self._decide(survey.placement, in_waves(after, survey, self._wave_bytes_max))
         return preview_of(plan, after, survey.told)
 
     async def abort(self) -> MoveStatus:

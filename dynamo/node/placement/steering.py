@@ -15,6 +15,7 @@ from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.due import due
 from dynamo.core.moves.survey import Survey
+from dynamo.core.moves.waves import WAVE_BYTES_MAX
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -52,11 +53,13 @@ class Steering(Part):
         surveys: Surveys,
         proposer: Proposer,
         clock_s: Callable[[], float],
+        wave_bytes_max: int = WAVE_BYTES_MAX,
     ) -> None:
         self._view = view
         self._surveys = surveys
         self._proposer = proposer
         self._clock_s = clock_s
+        self._wave_bytes_max = wave_bytes_max
         self._strangers: Set[NodeId] = frozenset()
         self._stranger_came_s = -math.inf
         self._joiners_seen_s: dict[NodeId, float] = {}
@@ -108,6 +111,7 @@ class Steering(Part):
             may_admit=may_admit,
             may_switch_some=now_s - self._changed_s >= SWITCH_S,
             overdue=self._overdue(survey, now_s),
+            wave_bytes_max=self._wave_bytes_max,
         )
         if wanted is None:
             return not may_admit or _is_under_way(survey)

@@ -63,6 +63,7 @@ class AntiEntropy(Part):
 
     Attributes:
         on_whole: called with a peer after all shared keys were compared and repaired.
+        is_urgent: tells whether this node waits for such comparisons, in the newest placement.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class AntiEntropy(Part):
         call_timeout_s: float,
     ) -> None:
         self.on_whole: list[Callable[[NodeId], None]] = []
+        self.is_urgent: Callable[[], bool] = lambda: False
         self._view = view
         self._trees = trees
         self._answers = answers
@@ -118,7 +120,7 @@ class AntiEntropy(Part):
             await woken(self._wake, self._interval_s)
 
     def _on_placement(self) -> None:
-        if self._view.placement.targets and self._reachable:
+        if self._view.placement.targets and self._reachable and not self.is_urgent():
             return  # a move has many epochs, and compares what moves by itself
         self._reachable.clear()
         self._wake.set()

@@ -31,10 +31,10 @@ from dynamo.storage.disk.migration import move_hints
 
 log = logging.getLogger(__name__)
 
-FORMAT_VERSION: Final = 5
+FORMAT_VERSION: Final = 6
 
 _WITHOUT_LINEAGE: Final = 2
-_READABLE: Final = (_WITHOUT_LINEAGE, 3, 4, FORMAT_VERSION)
+_READABLE: Final = (_WITHOUT_LINEAGE, 3, 4, 5, FORMAT_VERSION)
 """What `migrate` makes today's format of (`docs/formats.md`)."""
 
 _WHAT: Final = "data of a dynamo node"

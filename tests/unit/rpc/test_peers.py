@@ -22,6 +22,7 @@ from dynamo.errors import (
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN
 from dynamo.rpc.messages import (
+    PROTOCOL_VERSION,
     Done,
     Failed,
     Heartbeat,
@@ -264,7 +265,7 @@ async def test_both_sides_say_why_one_is_refused(cluster, fingerprint, listener,
 async def test_another_protocol_version_is_refused_on_both_sides(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    old = harness.hello_of_version(7)
+    old = harness.hello_of_version(PROTOCOL_VERSION - 1)
     async with serving() as (server, wire):
         monkeypatch.setattr("dynamo.rpc.caller.hello", lambda _me, _wanted: old)
         async with peering({N2: wire.address}) as peers:

@@ -92,10 +92,10 @@ function ofPartition({ replicas, stand_ins }, partition, moves) {
       ? [{ node: standIns.get(node), role: "stand-in", stands_in_for: node }]
       : []),
   ]);
-  const newcomers = moves.find((move) => move.partition === partition)?.to ?? [];
+  const { to = [], queued } = moves.find((move) => move.partition === partition) ?? {};
   return {
     partition,
-    stops: numbered([...stops, ...newcomers.map((node) => ({ node, role: "newcomer" }))]),
+    stops: numbered([...stops, ...to.map((node) => ({ node, role: "newcomer", queued }))]),
   };
 }
 
@@ -142,10 +142,10 @@ function way(ring, name) {
   );
 }
 
-function stopLine({ node, role, stands_in_for, mark }, { up, colour }) {
+function stopLine({ node, role, stands_in_for, queued, mark }, { up, colour }) {
   const does = {
     "stand-in": ` stands in, and hands over when ${stands_in_for} is back`,
-    newcomer: " is copying the partition",
+    newcomer: queued ? " will copy the partition" : " is copying the partition",
   };
   return h(
     "li",

@@ -10,7 +10,8 @@ from dynamo.core.cluster.placement import SeatState, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, Overrides, entry_of
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
-from dynamo.core.moves import transitions
+from dynamo.core.moves import due as due_module
+from dynamo.core.moves import transitions, waves
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.due import due
 from dynamo.core.moves.report import preview_of, status_of
@@ -21,6 +22,11 @@ from tests.unit.core.moves.sizes import seeds
 PARTITIONS = range(8)
 LATE_TYPE, LATE_BUCKET = type_prefix(b"late"), encode_bucket(Bucket(b"late", b"b"))
 BUCKETS = BUCKET, encode_bucket(Bucket(b"default", b"other")), LATE_BUCKET
+
+
+@pytest.fixture(autouse=True)
+def waves_of_one_copy(monkeypatch):
+    monkeypatch.setattr(waves, "WAVE_COPIES_MIN", 1)
 
 
 def sets_of(placement, n_vals):
@@ -45,12 +51,13 @@ class History:
         self.now = born(self.rng.randint(1, 6), self.zones, len(PARTITIONS))
         self.n_vals = [N_IS_3]
         self.removed = set()
+        self.wave_bytes_max = self.rng.choice([1, waves.WAVE_BYTES_MAX])
 
     def run(self):
         events = self.steer, self.plan, self.give_up, self.remove, self.set_n_val
         for event in self.rng.choices(events, (10, 6, 2, 1, 3), k=50):
             event()
-        for _ in range(12):
+        for _ in range(20):
             if not self.follow(self.survey(copied=PARTITIONS)):
                 return self.now
         raise AssertionError("something is always due")
@@ -77,7 +84,14 @@ class History:
 
     def follow(self, survey):
         overdue = self.now.joiners - survey.told.keys()
-        after = due(survey, self.n_vals[-1], may_admit=True, may_switch_some=True, overdue=overdue)
+        after = due(
+            survey,
+            self.n_vals[-1],
+            may_admit=True,
+            may_switch_some=True,
+            overdue=overdue,
+            wave_bytes_max=self.wave_bytes_max,
+        )
         if after is not None:
             self.decide(after, survey)
         return after
@@ -96,7 +110,8 @@ class History:
         changes = Changes(**dict(rng.sample([*wishes.items()], rng.randint(1, 2))))
         survey = self.survey(silent=changes.dead or self.some([one], 0.5), **self.stranger())
         with contextlib.suppress(BadRequest):
-            self.decide(planned(changes, survey), survey)
+            after = planned(changes, survey)
+            self.decide(waves.in_waves(after, survey, self.wave_bytes_max), survey)
 
     def give_up(self):
         if self.now.targets:
@@ -161,4 +176,13 @@ def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw,
 
     monkeypatch.setattr(transitions, step, wrong)
     with pytest.raises(AssertionError, match=broken):
+        all(History(seed).run() for seed in range(10))
+
+
+def test_the_histories_find_a_wave_that_begins_without_a_new_stage(monkeypatch):
+    def wrong(after, survey, bytes_max):
+        return replace(waves.in_waves(after, survey, bytes_max), changed=after.changed)
+
+    monkeypatch.setattr(due_module, "in_waves", wrong)
+    with pytest.raises(AssertionError, match="another stage"):
         all(History(seed).run() for seed in range(10))

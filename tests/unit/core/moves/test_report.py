@@ -45,7 +45,7 @@ def test_copies_count_as_done_before_and_after_their_switch():
         status = status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
         assert (status.copies_done, status.copies_moving) == (10, 14)
         assert (status.bytes_left, status.left_s, status.waits) == (14 * COPY_BYTES, 28.0, [])
-        assert astuple(status.moves[0])[1:] == (["n4"], ["n5"], 1.0)
+        assert astuple(status.moves[0])[1:] == (["n4"], ["n5"], 1.0, False)
         assert status.moves[-1].done == 0
 
 

@@ -1,0 +1,68 @@
+"""Lets a large move go in waves, so that few partitions are joint at a time.
+
+A joint partition costs its requests a further replica and a second quorum, however slowly it is
+copied. Its deleted keys are not forgotten, and a new replica that is down causes hints. So only
+those are joint that are being copied or will be soon. The others are *queued*: their new replicas
+are decided, but the old ones serve alone.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from dynamo.core.cluster.placement import Placement
+from dynamo.core.ids import NodeId
+from dynamo.core.moves.survey import Progress, Survey, copy_bytes
+
+WAVE_BYTES_MAX: Final = 128 * 2**20
+"""Each wave needs an epoch. To copy so much takes longer than that, also without clients."""
+
+WAVE_COPIES_MIN: Final = 4
+"""More than a node copies at once, so that it goes on while finished ones wait for their epoch."""
+
+
+def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
+    """The same next placement, in which only as many partitions begin to move as fit into a wave.
+
+    Partitions that cannot be copied now have a wave of their own, and hold up no others.
+
+    Args:
+        after: follows the placement of the survey.
+        survey: the cluster now.
+        bytes_max: of the joint partitions that one node has to copy.
+    """
+    before = survey.placement
+    copies_max = max(bytes_max // max(copy_bytes(before, survey.told), 1), WAVE_COPIES_MIN)
+    copies = Counter[tuple[NodeId, bool]]()
+    queued, changed = set(), [*after.changed]
+    for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
+        can_end = _can_end(after, partition, survey.told)
+        waves = [(node, can_end) for node in after.newcomers(partition)]
+        if partition in before.joint:
+            copies.update(waves)
+        elif _is_urgent(after, partition) or all(copies[wave] < copies_max for wave in waves):
+            copies.update(waves)
+            changed[partition] = after.epoch
+        else:
+            queued.add(partition)
+            changed[partition] = before.changed[partition]
+    return replace(after, queued=frozenset(queued), changed=changed)
+
+
+def _can_end(placement: Placement, partition: int, told: Mapping[NodeId, Progress]) -> bool:
+    """Whether each new replica can compare with each old one."""
+    old = {*placement.replicas[partition]} - placement.gone
+    return old <= told.keys() and all(
+        node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]
+    )
+
+
+def _is_urgent(placement: Placement, partition: int) -> bool:
+    """Whether the old replicas alone would give new writes fewer copies than they should have."""
+    old = placement.replicas[partition]
+    return (
+        partition in placement.resizing
+        or len(old) < len(placement.targets[partition])
+        or not placement.gone.isdisjoint(old)
+    )
