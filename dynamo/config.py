@@ -274,7 +274,7 @@ class NodeConfig:
         anti_entropy_interval_s: seconds between comparisons with a peer.
         tombstone_collection: whether keys that are deleted on all replicas are forgotten.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
-            requests is above this, in milliseconds, or above 1.25 times its value without it.
+            requests is above this, in milliseconds, or above 1.5 times its value without such work.
         wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
             setting of the node that proposes the wave counts.
         clock_offset_s: for experiments: seconds by which this node's wall clock is wrong. Timeouts

@@ -11,7 +11,7 @@ second is adapted after every window, so that 1 % of the requests take longer th
     hardly any requests            the maximum rate, because no client is affected
     no background work             less, down to the initial rate: overload would be noticed late
 
-The target is 1.25 times the 99th percentile without background work, within limits. That differs by
+The target is 1.5 times the 99th percentile without background work, within limits. That differs by
 a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in 5.5, in
 which the rate is the lowest. All nodes with requests have it at the same time of the wall clock. A
 node that measured alone would take what the work of others costs as normal, and add its own on top.
@@ -45,8 +45,8 @@ high after seven seconds."""
 
 GROWTH = 1.2
 
-TARGET_FACTOR = 1.25
-"""A move costs more than what is paced: its writes go to the old and the new replicas."""
+TARGET_FACTOR = 1.5
+"""Much less would be within the noise of a percentile, and keep the rate near its minimum."""
 
 TARGET_S_MIN = 0.003
 """Shorter latencies only show how the machine schedules processes."""

@@ -292,7 +292,7 @@ def test_nodes_that_slow_each_other_down_hold_the_target_together(seed):
         return during_s / before_s, sum(pacer.units for pacer in machine.pacers) / 120
 
     factor, units_per_s = simulate(main)
-    assert factor < 1.5
+    assert factor < 1.75
     assert units_per_s > 3 * 3 * RATE_MIN
 
 
