@@ -470,6 +470,20 @@ def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
     in_world(1, Options(nodes=3), scenario)
 
 
+@pytest.mark.parametrize(("settings", "warns"), [({}, False), ({"zone": "a"}, True)])
+def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings, warns, caplog):
+    async def scenario(world):
+        await world.start_all()
+        await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
+        await world.all_well()
+        await world.stop("n2")
+        world.machines["n2"].settings = settings
+        await world.start("n2")
+        assert any(getattr(record, "zone", "") == "b" for record in caplog.records) == warns
+
+    in_world(1, Options(nodes=3), scenario)
+
+
 def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():
     async def scenario(world):
         await filled(world)
