@@ -28,6 +28,13 @@ def holders(world: World, key: Key) -> set[NodeId]:
     return {name for name, (copy, hints) in held(world, key).items() if copy or hints}
 
 
+def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
+    """Whether a primary has a damaged record of a key, and nobody has anything to replace it."""
+    encoded, nodes = encode_key(key), primaries(next(world.running()), key, n)
+    is_damaged = any(world.node(name).stores.objects.is_lost(encoded) for name in nodes)
+    return is_damaged and not holders(world, key)
+
+
 def hints(world: World, key: Key) -> list[tuple[NodeId, NodeId]]:
     """Who holds a hint of a key, and for whom."""
     return [(name, target) for name, (_, kept) in held(world, key).items() for target in kept]

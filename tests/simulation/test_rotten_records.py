@@ -8,10 +8,18 @@ import pytest
 
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import QuorumError
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.records import place_of
 from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import held, primaries, unsettled, wrong_ledgers, wrong_trees
+from tests.simulation.copies import (
+    held,
+    only_copy_is_damaged,
+    primaries,
+    unsettled,
+    wrong_ledgers,
+    wrong_trees,
+)
 from tests.simulation.scenario import in_world
 from tests.simulation.world import Options, World, until
 
@@ -96,6 +104,28 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
 
     settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
     in_world(1, Options(settings=settings), scenario)
+
+
+def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_written():
+    async def scenario(world):
+        await world.start_all()
+        key, of_all = KEYS[0], ReadQuorum(n=3, r=3, sloppy=False)
+        world.crash("n2")
+        world.crash("n3")
+        await put(world, "n1", key, "alone", WriteQuorum(n=3, w=1, sloppy=False))
+        await asyncio.sleep(3)
+        rot(world, "n1", [Table.OBJECTS, Table.HINTS])
+        await world.start_all()
+        await asyncio.sleep(30)
+        with pytest.raises(QuorumError):
+            await get(world, "n2", key, of_all)
+        assert only_copy_is_damaged(world, key, 3)
+        assert not seen_in(await get(world, "n2", key, replace(of_all, r=2))).values
+        await put(world, "n2", key, "new", WriteQuorum(n=3, w=3))
+        assert seen_in(await get(world, "n2", key, of_all)).values == {"new"}
+        assert not only_copy_is_damaged(world, key, 3)
+
+    in_world(1, Options(nodes=3), scenario)
 
 
 def test_a_record_whose_key_rots_costs_no_write() -> None:

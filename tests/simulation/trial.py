@@ -24,6 +24,7 @@ from tests.simulation.checks import Outcome, Violation, check
 from tests.simulation.copies import (
     held,
     misplaced,
+    only_copy_is_damaged,
     primaries,
     tombstones,
     unsettled,
@@ -306,6 +307,7 @@ def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
 async def _read(world: World, node: NodeId, key: Key, n: int) -> Siblings | None:
     """What all primaries know together; None if one is too slow again and again."""
     r = min(n, len(world.names))  # n_val may have been raised while members left
+    r -= only_copy_is_damaged(world, key, n)  # that primary cannot know, and rightly says so
     quorum = ReadQuorum(n=n, r=r, pr=r, sloppy=False)
     for _ in range(10):
         try:
