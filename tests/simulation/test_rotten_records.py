@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.records import place_of
@@ -124,6 +124,23 @@ def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_writte
         await put(world, "n2", key, "new", WriteQuorum(n=3, w=3))
         assert seen_in(await get(world, "n2", key, of_all)).values == {"new"}
         assert not only_copy_is_damaged(world, key, 3)
+
+    in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_copy():
+    async def scenario(world):
+        await world.start_all()
+        key, alone = KEYS[0], WriteQuorum(n=3, w=1, sloppy=False)
+        world.crash("n2")
+        world.crash("n3")
+        await put(world, "n1", key, "old", alone, conflicts=Conflicts.LATEST)
+        await asyncio.sleep(3)
+        rot(world, "n1", [Table.OBJECTS])
+        await put(world, "n1", key, "new", alone, conflicts=Conflicts.LATEST)
+        await world.start_all()
+        await until(lambda: not unsettled(world, [key]), within_s=60)
+        assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=3))).values == {"new"}
 
     in_world(1, Options(nodes=3), scenario)
 

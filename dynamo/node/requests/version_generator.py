@@ -85,7 +85,10 @@ class VersionGenerator:
             return None
 
         def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
-            after = state_after_write(state, actor, floor, put.value, put.context, put.conflicts)
+            value, context = put.value, put.context
+            if self._objects.is_lost(put.key):  # hints may have what the damaged copy had
+                value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
+            after = state_after_write(state, actor, floor, value, context, put.conflicts)
             self._check_size(put, state, after)
             return after
 
