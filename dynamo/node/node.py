@@ -330,6 +330,7 @@ class Node:
             siblings_max=self.config.siblings_max,
             siblings_bytes_max=self.config.siblings_bytes_max,
             on_detached=self.stores.watch.removed_key,
+            is_hinted=self.stores.hints.speaks_of,
         )
 
     def _make_maintenance(self) -> Maintenance:

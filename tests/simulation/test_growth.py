@@ -7,19 +7,23 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import reduce
 from pathlib import Path
 
 import pytest
 
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.codec import decode_siblings
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.moves.changes import Changes
 from dynamo.core.moves.waves import WAVE_COPIES_MIN
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest
 from dynamo.node.placement import steering
 from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.copies import held, primaries
 from tests.simulation.history import History
 from tests.simulation.links import Cut
 from tests.simulation.reshaping import STAGES, changed, left_behind
@@ -482,6 +486,31 @@ def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings,
         assert any(getattr(record, "zone", "") == "b" for record in caplog.records) == warns
 
     in_world(1, Options(nodes=3), scenario)
+
+
+def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
+    async def scenario(world):
+        await world.start_all()
+        key, one = KEYS[0], WriteQuorum(n=3, w=1)
+        away = primaries(world.node("n1"), key)
+        [stand_in] = set(world.names) - set(away)
+        for name in away:
+            world.crash(name)
+        await asyncio.sleep(3)
+        await put(world, stand_in, key, "old", one, conflicts=Conflicts.LATEST)
+        await world.start(away[0])
+        await world.start(away[1])
+        await until(lambda: world.thinks(away[0], stand_in) == "up", within_s=10)
+        await changed(world, Changes(dead=[away[2]]), at=away[0])
+        await until(lambda: away[2] not in world.node(stand_in).ring.nodes, within_s=30)
+        await put(world, stand_in, key, "new", one, conflicts=Conflicts.LATEST)
+        copy, hints = held(world, key)[stand_in]
+        together = reduce(Siblings.merge, map(decode_siblings, [copy, *hints.values()]))
+        assert hints
+        assert seen_in(together).values == {"new"}
+
+    settings = replace(Options().settings, hinted_handoff=False)
+    in_world(1, Options(nodes=4, seeds=4, settings=settings), scenario)
 
 
 def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():

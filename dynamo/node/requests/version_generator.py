@@ -50,6 +50,7 @@ class VersionGenerator:
         siblings_max: int,
         siblings_bytes_max: int,
         on_detached: Callable[[bytes], None],
+        is_hinted: Callable[[bytes], bool] = lambda _key: False,
     ) -> None:
         """Write nothing yet.
 
@@ -61,12 +62,14 @@ class VersionGenerator:
             siblings_max: limit for the number of siblings of a key.
             siblings_bytes_max: limit for the total size of the siblings of a key.
             on_detached: called with the encoded key of each detached write.
+            is_hinted: tells whether this node has a hint of an encoded key.
         """
         self._objects = objects
         self._on_detached = on_detached
         self._detached = DetachedActors(random_bytes)
         self._clock_s = clock_s
         self._known = known
+        self._is_hinted = is_hinted
         self._siblings_max = siblings_max
         self._siblings_bytes_max = siblings_bytes_max
         self._paused_until_s = -math.inf
@@ -86,7 +89,8 @@ class VersionGenerator:
 
         def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
             value, context = put.value, put.context
-            if self._objects.is_lost(put.key):  # hints may have what the damaged copy had
+            # A hint may have more than the own copy: that was damaged, or this node stood in.
+            if put.conflicts is not Conflicts.SIBLINGS and self._is_hinted(put.key):
                 value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
             after = state_after_write(state, actor, floor, value, context, put.conflicts)
             self._check_size(put, state, after)
