@@ -1,6 +1,6 @@
 """Measures a move of data onto a new node: its time, and what requests take before and during it.
 
-    python -m tests.cluster.move_figures [--megabytes 1000] [--value-bytes 10000] [--rate 500]
+    python -m tests.cluster.move_figures [--megabytes 1000] [--value-bytes 10000] [--rate 200]
 
 Three nodes are filled, so that a fourth has to copy the given amount. Meanwhile clients read and
 write values of 1 KiB in another bucket at fixed instants, from which their latency counts. The
@@ -124,7 +124,7 @@ async def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--megabytes", type=float, default=1000.0)
     parser.add_argument("--value-bytes", type=int, default=10_000)
-    parser.add_argument("--rate", type=float, default=500.0)
+    parser.add_argument("--rate", type=float, default=200.0)
     parser.add_argument("--before-s", type=float, default=60.0)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
