@@ -41,7 +41,7 @@ RATE_START = 50.0
 RATE_MAX = 20_000.0
 """Units per second. The minimum is not zero, because what is never repaired is lost in the end. The
 initial rate takes a few per cent of a CPU core. If latencies stay low, the rate is ten times as
-high after seven seconds."""
+high after about eight seconds."""
 
 GROWTH = 1.2
 
@@ -57,7 +57,7 @@ LULL_WINDOWS = 2
 cycle is a prime number, so that a load with a round period does not always fall into the lull."""
 
 LULL_SAMPLES_MIN = 100
-"""Lulls with fewer requests are added up. The largest of fewer is below the 99th percentile."""
+"""Lulls with fewer requests are added up, because fewer samples underestimate the percentile."""
 
 _LULLS_KEPT = 5  # their median counts, so that a stall of the disk does not raise the target
 _SLOW_SHARE = 0.01
@@ -215,7 +215,7 @@ class Pacer(Part):
         if not units:
             self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
             return
-        # A window is too short for a percentile. By shares, windows add up to one over time.
+        # The percentile of one window is noisy. The share of slow requests averages out over many.
         slow_share = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
         factor = max(GROWTH ** (1 - slow_share / _SLOW_SHARE), 1 / _SLOWDOWN_MAX)
         # With less work than permitted, low latencies do not show that the rate could be higher.

@@ -14,6 +14,7 @@ from dynamo.storage.records import place_of
 from tests.simulation.asking import get, key_of, put, seen_in
 from tests.simulation.copies import (
     held,
+    hints,
     only_copy_is_damaged,
     primaries,
     unsettled,
@@ -26,6 +27,8 @@ from tests.simulation.world import Options, World, until
 pytestmark = pytest.mark.simulation
 
 KEYS = [key_of(f"k{number}") for number in range(5)]
+
+ALONE = WriteQuorum(n=3, w=1, sloppy=False)
 
 
 @pytest.mark.parametrize(
@@ -106,20 +109,24 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
     in_world(1, Options(settings=settings), scenario)
 
 
+async def written_to_n1_alone(world, key, value, **options):
+    """n2 and n3 are down afterwards, and n1 has the value in its copy and in hints."""
+    await world.start_all()
+    world.crash("n2")
+    world.crash("n3")
+    await put(world, "n1", key, value, ALONE, **options)
+    await until(lambda: len(hints(world, key)) == 2, within_s=10)
+
+
 def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_written():
     async def scenario(world):
-        await world.start_all()
         key, of_all = KEYS[0], ReadQuorum(n=3, r=3, sloppy=False)
-        world.crash("n2")
-        world.crash("n3")
-        await put(world, "n1", key, "alone", WriteQuorum(n=3, w=1, sloppy=False))
-        await asyncio.sleep(3)
+        await written_to_n1_alone(world, key, "alone")
         rot(world, "n1", [Table.OBJECTS, Table.HINTS])
         await world.start_all()
-        await asyncio.sleep(30)
+        await until(lambda: only_copy_is_damaged(world, key, 3), within_s=60)
         with pytest.raises(QuorumError):
             await get(world, "n2", key, of_all)
-        assert only_copy_is_damaged(world, key, 3)
         assert not seen_in(await get(world, "n2", key, replace(of_all, r=2))).values
         await put(world, "n2", key, "new", WriteQuorum(n=3, w=3))
         assert seen_in(await get(world, "n2", key, of_all)).values == {"new"}
@@ -130,14 +137,10 @@ def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_writte
 
 def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_copy():
     async def scenario(world):
-        await world.start_all()
-        key, alone = KEYS[0], WriteQuorum(n=3, w=1, sloppy=False)
-        world.crash("n2")
-        world.crash("n3")
-        await put(world, "n1", key, "old", alone, conflicts=Conflicts.LATEST)
-        await asyncio.sleep(3)
+        key = KEYS[0]
+        await written_to_n1_alone(world, key, "old", conflicts=Conflicts.LATEST)
         rot(world, "n1", [Table.OBJECTS])
-        await put(world, "n1", key, "new", alone, conflicts=Conflicts.LATEST)
+        await put(world, "n1", key, "new", ALONE, conflicts=Conflicts.LATEST)
         await world.start_all()
         await until(lambda: not unsettled(world, [key]), within_s=60)
         assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=3))).values == {"new"}

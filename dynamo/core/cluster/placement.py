@@ -3,6 +3,7 @@
 A partition has one *replica set*, or while it moves two: the old one O, which serves, and the new
 one M, which copies. Placements are numbered *epochs*. A majority of the nodes that serve in one
 epoch decides the next (`core/moves/agreement.py`), so there is one history, and no master.
+A partition that is queued for a later wave (`core/moves/waves.py`) has only O until then.
 
 The rule
 ========

@@ -136,7 +136,7 @@ class OwnRecord(Part):
                 " to serve again it needs a new node_id and an empty directory"
             )
         self._publish(known or self._new_record())
-        # The defaults are no wish of the operator, who may have changed both by a plan.
+        # A setting at its default was probably never set, so it contradicts no plan.
         if self._weight not in (1, self.now.weight) or self._zone not in ("", self.now.zone):
             log.warning(
                 "weight and zone of the settings count only when a node joins:"

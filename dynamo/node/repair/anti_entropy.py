@@ -63,7 +63,7 @@ class AntiEntropy(Part):
 
     Attributes:
         on_whole: called with a peer after all shared keys were compared and repaired.
-        is_urgent: tells whether this node waits for such comparisons, in the newest placement.
+        is_urgent: tells whether every epoch makes all peers due, as during a refill.
     """
 
     def __init__(
