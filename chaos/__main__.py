@@ -2,7 +2,7 @@
 
 import sys
 
-from chaos.packages import missing
+from chaos.host.packages import missing
 
 if __name__ == "__main__":
     if names := missing():

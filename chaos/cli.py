@@ -14,21 +14,21 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from chaos import batch
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, decide, judge
 from chaos.checkers.history.reading import read_history
-from chaos.doctor import examine
 from chaos.errors import LabError, RecordingError, SettingError
-from chaos.experiment import Experiment
 from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS, named
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.matrix import FAULTS, Matrix
 from chaos.experiments.soak import Soak
-from chaos.judgement import Verdict
-from chaos.lab import Wiring
-from chaos.links import CutKind, Link
-from chaos.recording import read_run
+from chaos.model.findings import Verdict
+from chaos.model.links import CutKind, Link
+from chaos.model.recording import read_run
 from chaos.report.checked import show_checked
+from chaos.run import batch
+from chaos.run.doctor import examine
+from chaos.trial.cluster import Wiring
 
 STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """Exit status; 2 is what a wrong command line ends with, and a lab that cannot do its work."""

@@ -19,7 +19,7 @@ from itertools import accumulate
 from operator import and_, attrgetter, or_
 from typing import Final, NamedTuple
 
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.recording import Action, Operation, Outcome
 
 _FOREVER: Final = float("inf")
 

@@ -7,10 +7,10 @@ Hints are gone in the end, and nodes that are no primary of an object keep nothi
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.objects import Ending, Place, ending, states_by_place
-from chaos.checkers.telling import Breach, at, counted, ruled
-from chaos.judgement import RuleOutcome
-from chaos.recording import Action, Operation, ReplicaState, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Ending, Place, ending, states_by_place
+from chaos.model.findings import RuleOutcome
+from chaos.model.recording import Action, Operation, ReplicaState, Trial
 
 RULE: Final = "replicas converge without reads"
 

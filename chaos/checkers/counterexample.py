@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from chaos.checkers.register import Call, Search, State, indexes, that_matter
-from chaos.values import named
+from chaos.model.values import named
 
 # ---- few operations that are enough
 

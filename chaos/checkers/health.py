@@ -4,10 +4,10 @@ from collections.abc import Iterator, Sequence
 from statistics import fmean
 from typing import Final
 
-from chaos.checkers.lives import Life, lives
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.judgement import Figure, RuleOutcome
-from chaos.recording import Trial
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.checkers.support.processes import Life, lives
+from chaos.model.findings import Figure, RuleOutcome
+from chaos.model.recording import Trial
 
 RULE: Final = "nothing crashed"
 

@@ -6,9 +6,9 @@ In the end none is held, and unless an experiment aims at it none expires.
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.telling import Breach, ruled
-from chaos.judgement import RuleOutcome
-from chaos.recording import Trial
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.model.findings import RuleOutcome
+from chaos.model.recording import Trial
 
 RULE: Final = "hints are conserved"
 

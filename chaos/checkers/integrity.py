@@ -8,10 +8,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.recording import Action, Operation, Outcome, Trial
-from chaos.values import named
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.model.findings import RuleOutcome
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.model.values import named
 
 RULE: Final = "what is read is whole"
 

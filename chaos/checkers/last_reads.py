@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from chaos.checkers.objects import Ending, ending, states_by_place
-from chaos.checkers.telling import Breach, at, counted, ruled
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled
+from chaos.checkers.support.objects import Ending, ending, states_by_place
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Operation, Outcome, Trial
 
 RULE: Final = "in the end every node shows what is there"
 

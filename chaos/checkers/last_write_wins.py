@@ -12,11 +12,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.objects import ObjectHistory, Place, histories, states_by_place
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Action, HeldValue, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, Place, histories, states_by_place
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Action, HeldValue, Outcome, Trial
 
 RULE: Final = "the last write wins, and is a write"
 

@@ -21,7 +21,7 @@ from typing import Final
 
 from chaos.checkers.counterexample import Refuting, explained, smallest
 from chaos.checkers.register import NOTHING, Search, calls_of, indexes
-from chaos.recording import Operation
+from chaos.model.recording import Operation
 
 STEPS_MAX: Final = 500_000
 """About 3 s and 100 MB; a search that goes on for longer has met a history that is too wild."""

@@ -7,11 +7,11 @@ only if nothing speaks of it and what it deleted is still there.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.objects import ObjectHistory, histories
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Action, Operation, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Action, Operation, Trial
 
 RULE: Final = "no acknowledged write is lost"
 

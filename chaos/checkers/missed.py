@@ -24,8 +24,8 @@ from itertools import accumulate
 from typing import ClassVar, Protocol
 
 from chaos.checkers.causality import Causality
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Operation, Outcome
 
 Place = tuple[str, str]
 """Bucket and key."""

@@ -8,10 +8,10 @@ that returns without its disk lacks copies, and a wrong clock lets the later of 
 from typing import Final
 
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.telling import Breach, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Trial
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Trial
 
 RULE: Final = "where R + W is above N, no read misses what was acknowledged before"
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from chaos.checkers.sessions import Guarantee, sessions
 from chaos.checkers.staleness import Staleness, by_mode, read_checks
-from chaos.judgement import Table
-from chaos.recording import Trial
+from chaos.model.findings import Table
+from chaos.model.recording import Trial
 
 TITLE: Final = "What reads were worth"
 

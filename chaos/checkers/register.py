@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.recording import Action, Operation, Outcome
 
 State = tuple[str, ...]
 """What a register holds: a value or nothing. What a read shows is compared with it as it is, so a

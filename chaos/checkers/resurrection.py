@@ -8,11 +8,11 @@ became of the request that did it, and whatever was forgotten since.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.objects import ObjectHistory, histories
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Operation, Outcome, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Operation, Outcome, Trial
 
 RULE: Final = "nothing comes back"
 

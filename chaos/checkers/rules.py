@@ -17,9 +17,9 @@ from chaos.checkers import (
     sibling_sets,
     witness,
 )
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Trial
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Trial
 
 _OF_SIBLINGS: Final[Sequence[Callable[[Trial], RuleOutcome]]] = (
     lost_writes.check,

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from chaos.checkers.missed import Replaced, acknowledged, by_object, is_read, replaced
-from chaos.judgement import Figure
-from chaos.modes import Mode
-from chaos.recording import Action, Operation, Outcome, Trial
-from chaos.values import named
+from chaos.model.findings import Figure
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.model.values import named
 
 
 class Guarantee(enum.StrEnum):

@@ -11,11 +11,11 @@ held to be no more than there were deletes, and to have removed what all these d
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.objects import ObjectHistory, histories
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Action, Trial
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Action, Trial
 
 RULE: Final = "siblings are exactly the writes that nobody replaced"
 

@@ -23,10 +23,10 @@ from chaos.checkers.missed import (
     is_read,
     replaced,
 )
-from chaos.checkers.same import kept
-from chaos.judgement import Figure
-from chaos.modes import Mode
-from chaos.recording import Action, Operation, Trial
+from chaos.checkers.support.memo import kept
+from chaos.model.findings import Figure
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Trial
 
 
 class ReadCheck(NamedTuple):

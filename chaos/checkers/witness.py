@@ -15,11 +15,11 @@ from functools import cached_property
 from statistics import quantiles
 from typing import Final, NamedTuple
 
-from chaos.checkers.lives import Life, grown, is_another, lives
-from chaos.checkers.telling import counted, ruled
-from chaos.judgement import RuleOutcome
-from chaos.modes import Conflicts
-from chaos.recording import Action, Fault, Operation, Outcome, Sample, Trial
+from chaos.checkers.support.messages import counted, ruled
+from chaos.checkers.support.processes import Life, grown, is_another, lives
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Action, Fault, Operation, Outcome, Sample, Trial
 
 FELT: Final = "every fault was felt"
 PROVED: Final = "the lab's tools were seen to work"

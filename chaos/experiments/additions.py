@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Operation, Outcome, Trial
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Operation, Outcome, Trial
 from chaos.workloads.elements import Loss, SetOutcome, held, set_outcome
 
 Place = tuple[str, str]

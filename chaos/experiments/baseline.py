@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from chaos.experiment import Experiment
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import percent_ok, quantile_ms
-from chaos.judgement import Figure, Findings, Table
-from chaos.modes import Mode
-from chaos.plan import TrialPlan, in_each
-from chaos.recording import Action, Recording, Trial
+from chaos.model.findings import Figure, Findings, Table
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Recording, Trial
+from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
 from chaos.workloads.registers import Registers

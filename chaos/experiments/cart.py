@@ -5,19 +5,19 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.checkers.missed import by_object
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
 from chaos.experiments.additions import called, left
 from chaos.experiments.cart_returns import Return, returns
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
 from chaos.experiments.measuring import availability
-from chaos.faults import Cut, known
-from chaos.judgement import Figure, Findings, Lanes, RuleOutcome, Table
-from chaos.links import PAST, CutKind, preferred
-from chaos.modes import Conflicts, Mode
-from chaos.plan import TrialPlan, in_each
-from chaos.recording import Operation, Recording, Trial
-from chaos.windows import Window, broken
+from chaos.model.faults import Cut, known
+from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
+from chaos.model.links import PAST, CutKind, preferred
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Operation, Recording, Trial
+from chaos.model.windows import Window, broken
+from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.cart import Cart
 from chaos.workloads.elements import CartOutcome, cart_outcome
 

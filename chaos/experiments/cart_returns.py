@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from chaos.checkers.causality import Causality
-from chaos.recording import Operation, Outcome
+from chaos.model.recording import Operation, Outcome
 from chaos.workloads.elements import changes, elements
 
 

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from chaos.errors import SettingError
-from chaos.experiment import Experiment
 from chaos.experiments.baseline import Baseline
 from chaos.experiments.cart import CartSplit
 from chaos.experiments.deletes import Deletes
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.flapping import Flapping
 from chaos.experiments.frozen_node import FrozenNode
 from chaos.experiments.growth_in_split import GrowthInSplit
@@ -33,7 +33,7 @@ from chaos.experiments.slow_replica import SlowReplica
 from chaos.experiments.soak import Soak
 from chaos.experiments.torn_streams import TornStreams
 from chaos.experiments.wrong_clock import WrongClock
-from chaos.links import CutKind
+from chaos.model.links import CutKind
 
 EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Baseline(),

@@ -12,13 +12,13 @@ import msgspec
 
 from chaos.checkers.missed import by_object
 from chaos.checkers.staleness import by_mode, read_checks
-from chaos.checkers.telling import Breach, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.experiments.additions import left
 from chaos.experiments.measuring import TAIL_S, percent_ok
-from chaos.judgement import CapDot, RuleOutcome, Table
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Operation, Trial
-from chaos.windows import Window, noticed, quiet
+from chaos.model.findings import CapDot, RuleOutcome, Table
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Operation, Trial
+from chaos.model.windows import Window, noticed, quiet
 from chaos.workloads.elements import SetOutcome, set_outcome
 from chaos.workloads.workload import PRELOAD
 

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple, Self
 
 import numpy as np
 
+from chaos.model.recording import Action, Operation, Outcome
 from chaos.predictions.staleness import NO_TIME, Reading, Seconds, Writing
-from chaos.recording import Action, Operation, Outcome
 from chaos.workloads.traced import took_s
 
 Pair = tuple[str, str]

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.counters import rise
-from chaos.checkers.telling import counted
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import counted
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.tombstones import (
     BURIED,
     FORGOTTEN,
@@ -22,14 +22,14 @@ from chaos.experiments.tombstones import (
     table,
     without_value,
 )
-from chaos.judgement import Figure, Findings
-from chaos.links import CutKind, isolate
-from chaos.modes import Mode
-from chaos.plan import NODES, ClientPlan, TrialPlan
-from chaos.recording import Recording
-from chaos.stage import Stage, Traffic
-from chaos.waiting import until
-from chaos.workloads.doomed import Doomed, Fate
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings
+from chaos.model.links import CutKind, isolate
+from chaos.model.modes import Mode
+from chaos.model.recording import Recording
+from chaos.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.trial.stage import Stage, Traffic
+from chaos.workloads.scripted_deletes import Doomed, Fate
 
 STRICT: Final = Mode(r=2, w=2, sloppy=False)
 SLOPPY: Final = Mode(r=2, w=2, sloppy=True)

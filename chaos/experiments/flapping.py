@@ -3,20 +3,20 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from chaos.checkers.counters import rise
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.distrust import acquainted
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import SIDES
 from chaos.experiments.measuring import percent_ok
 from chaos.experiments.partitions import OPINIONS
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import PAST, CutKind, split
-from chaos.modes import Mode
-from chaos.plan import TrialPlan, crew
-from chaos.recording import Operation, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.windows import Window, broken
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import PAST, CutKind, split
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Recording, Trial
+from chaos.model.windows import Window, broken
+from chaos.trial.plan import TrialPlan, crew
+from chaos.trial.self_checks import acquainted
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 
 MODES = (Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True))

@@ -5,16 +5,16 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import ACTIONS, as_the_ring_says, percent_ok, quantile_ms
-from chaos.faults import Paused, known
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
+from chaos.model.faults import Paused, known
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.modes import Mode
+from chaos.model.recording import Fault, Operation, Outcome, Placement, Trial
+from chaos.model.windows import Window
 from chaos.predictions.availability import READ
-from chaos.recording import Fault, Operation, Outcome, Placement, Trial
-from chaos.windows import Window
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 

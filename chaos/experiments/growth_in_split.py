@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from chaos.checkers.met import HINT, UNMET
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT, UNMET
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.moves import what_clients_saw
-from chaos.faults import Cut, known
-from chaos.links import PAST, CutKind, split
-from chaos.modes import Mode
-from chaos.plan import NODES, Change, TrialPlan, in_each
+from chaos.model.faults import Cut, known
+from chaos.model.links import PAST, CutKind, split
+from chaos.model.modes import Mode
+from chaos.trial.plan import NODES, Change, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 NEW = ("n6", "n7")

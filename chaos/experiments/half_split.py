@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from chaos.checkers.met import HINT, SIBLINGS, UNMET
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import stale_by_side
-from chaos.faults import Cut, known
-from chaos.links import PAST, CutKind, split
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
+from chaos.model.faults import Cut, known
+from chaos.model.links import PAST, CutKind, split
+from chaos.model.modes import Mode
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 SIDES = {"A": NODES[:2], "B": NODES[2:]}

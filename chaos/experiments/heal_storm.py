@@ -4,18 +4,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.checkers.counters import MENDED, rise
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import MENDED, rise
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import TAIL_S, availability, percent_ok, quantile_ms
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import CutKind, split
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, crew
-from chaos.recording import Operation, Outcome, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.waiting import until
-from chaos.windows import Window, quiet
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import CutKind, split
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Outcome, Recording, Trial
+from chaos.model.windows import Window, quiet
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD
 

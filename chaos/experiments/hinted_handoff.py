@@ -5,17 +5,17 @@ from contextlib import AsyncExitStack
 from random import Random
 from typing import Final, NamedTuple
 
-from chaos.checkers.counters import MENDED, READ_REPAIRS, rise
-from chaos.checkers.telling import Breach, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import asked_everywhere, availability, availability_in_words
-from chaos.judgement import Figure, Findings, RuleOutcome
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, crew
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Fault, Outcome, Recording, Trial
 from chaos.predictions.availability import without
-from chaos.recording import Fault, Outcome, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.waiting import until
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 
 SLOPPY: Final = Mode(r=2, w=2, sloppy=True)

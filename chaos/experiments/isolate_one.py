@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from chaos.checkers.met import HINT, UNMET
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT, UNMET
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import MODES
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import soon_known, stale_by_side
-from chaos.faults import Cut, known
-from chaos.links import PAST, CutKind, isolate
-from chaos.plan import NODES, TrialPlan, crew, in_each
+from chaos.model.faults import Cut, known
+from chaos.model.links import PAST, CutKind, isolate
+from chaos.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.workloads.registers import Registers
 
 ALONE = "n1"

@@ -6,17 +6,17 @@ from itertools import chain, combinations
 from statistics import median
 from typing import Final
 
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import ACTIONS, TAIL_S, asked_everywhere, percent_ok
-from chaos.faults import Killed
-from chaos.judgement import Availability, Figure, Findings, RuleOutcome, Table
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, crew
+from chaos.model.faults import Killed
+from chaos.model.findings import Availability, Figure, Findings, RuleOutcome, Table
+from chaos.model.modes import Mode
+from chaos.model.recording import Fault, Operation, Outcome, Placement, Recording, Trial
+from chaos.model.windows import Window
 from chaos.predictions.availability import asked_in, predicted_percent, without
-from chaos.recording import Fault, Operation, Outcome, Placement, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.windows import Window
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 

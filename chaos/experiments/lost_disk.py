@@ -5,17 +5,17 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from chaos.checkers.counters import MENDED, READ_REPAIRS, rise
-from chaos.checkers.objects import ending, states_by_place
-from chaos.checkers.telling import Breach, ruled
+from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.checkers.support.objects import ending, states_by_place
 from chaos.errors import ClusterError
-from chaos.experiment import Experiment
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, crew
-from chaos.recording import Outcome, Recording, Trial
-from chaos.stage import Stage
-from chaos.waiting import until
+from chaos.experiments.experiment import Experiment
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome, Recording, Trial
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage
 from chaos.workloads.archive import Archive
 
 QUORUM: Final = Mode(r=2, w=2, sloppy=False)

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.experiment import Experiment
-from chaos.faults import Killed, Scheduled
-from chaos.judgement import Figure, Findings
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.recording import Outcome, Trial
+from chaos.experiments.experiment import Experiment
+from chaos.model.faults import Killed, Scheduled
+from chaos.model.findings import Figure, Findings
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome, Trial
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.blind import Blind
 from chaos.workloads.registers import Registers
 

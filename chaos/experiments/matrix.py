@@ -3,8 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.met import HINT, SIBLINGS, UNMET
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
 from chaos.experiments.costs import (
     NO_FAULT,
     REGISTERS,
@@ -15,14 +14,15 @@ from chaos.experiments.costs import (
     only,
     tables,
 )
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
 from chaos.experiments.measuring import as_the_ring_says
-from chaos.faults import Cut, Killed, Paused, known
-from chaos.judgement import Findings
-from chaos.links import CutKind, Way, isolate, majorities_ring, preferred
-from chaos.modes import Conflicts, Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.recording import Recording
+from chaos.model.faults import Cut, Killed, Paused, known
+from chaos.model.findings import Findings
+from chaos.model.links import CutKind, Way, isolate, majorities_ring, preferred
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Recording
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 

@@ -3,10 +3,12 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from chaos.arrivals import OVERFULL
-from chaos.checkers.telling import counted, ruled
-from chaos.judgement import Availability, Findings, RuleOutcome
-from chaos.modes import Mode
+from chaos.checkers.support.messages import counted, ruled
+from chaos.model.arrivals import OVERFULL
+from chaos.model.findings import Availability, Findings, RuleOutcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.model.windows import Window, noticed, unnoticed
 from chaos.predictions.availability import (
     READ,
     WRITE,
@@ -15,9 +17,7 @@ from chaos.predictions.availability import (
     predicted_percent,
     reached,
 )
-from chaos.recording import Action, Operation, Outcome, Trial
 from chaos.report.words import listed
-from chaos.windows import Window, noticed, unnoticed
 from chaos.workloads.workload import PRELOAD
 
 _ALL: Final = 100.0

@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from chaos.arrivals import OVERFULL
 from chaos.checkers.staleness import read_checks, within
-from chaos.checkers.telling import Breach, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.experiments.measuring import percent_ok, quantile_ms
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.recording import Operation, Trial
-from chaos.windows import Window, broken
+from chaos.model.arrivals import OVERFULL
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.recording import Operation, Trial
+from chaos.model.windows import Window, broken
 
 ENDED: Final = "the move ends, and every node that serves holds keys"
 ANSWERED: Final = "requests are answered during the move"

@@ -3,18 +3,18 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.met import HINT, SIBLINGS, UNMET
-from chaos.checkers.telling import Breach, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import MODES
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import by_coordinator, changes_a_minute, soon_known
-from chaos.faults import Cut, known
-from chaos.judgement import Figure, Findings, RuleOutcome
-from chaos.links import CutKind, bridge, majorities_ring, preferred
-from chaos.plan import NODES, TrialPlan, crew, in_each
+from chaos.model.faults import Cut, known
+from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.links import CutKind, bridge, majorities_ring, preferred
+from chaos.model.recording import Trial
 from chaos.predictions.availability import WRITE
-from chaos.recording import Trial
+from chaos.trial.plan import NODES, TrialPlan, crew, in_each
 from chaos.workloads.registers import Registers
 
 RING, BRIDGE = "ring", "bridge"

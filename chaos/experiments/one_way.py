@@ -3,17 +3,17 @@
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import soon_known
-from chaos.faults import Cut, known
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import CutKind, one_way, replies_only, requests_only
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.recording import Operation, Outcome, Trial
-from chaos.windows import broken
+from chaos.model.faults import Cut, known
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import CutKind, one_way, replies_only, requests_only
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Outcome, Trial
+from chaos.model.windows import broken
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 MUTE, OTHERS = "n1", "others"

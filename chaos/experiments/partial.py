@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.checkers.counters import MENDED, rise
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import MENDED, rise
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import (
     asked_everywhere,
     availability,
@@ -17,14 +17,14 @@ from chaos.experiments.partitions import (
     stale_figures,
     stale_table,
 )
-from chaos.judgement import Figure, Findings, RuleOutcome
-from chaos.links import CutKind, between, preferred
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, crew
-from chaos.recording import Operation, Outcome, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.waiting import until
-from chaos.windows import noticed
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.links import CutKind, between, preferred
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Outcome, Recording, Trial
+from chaos.model.windows import noticed
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 

@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from chaos.checkers.counters import rise
 from chaos.checkers.staleness import ReadCheck, by_mode, by_mode_and_side, read_checks, within
+from chaos.checkers.support.counters import rise
 from chaos.experiments.measuring import ACTIONS, TAIL_S, percent_ok
-from chaos.judgement import Figure, Findings, Table
+from chaos.model.findings import Figure, Findings, Table
+from chaos.model.recording import Operation, Trial
+from chaos.model.windows import Window, noticed
 from chaos.predictions.availability import Reaches, asked_in, predicted_percent, reached
-from chaos.recording import Operation, Trial
 from chaos.report.words import listed
-from chaos.windows import Window, noticed
 
 OPINIONS: Final = ("opinions_changed_total",)
 

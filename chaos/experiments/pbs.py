@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from chaos.checkers.staleness import ReadCheck, read_checks
-from chaos.experiment import Experiment
 from chaos.experiments.delays import Delays
-from chaos.judgement import (
+from chaos.experiments.experiment import Experiment
+from chaos.model.findings import (
     Findings,
     RuleOutcome,
     StalenessCurve,
@@ -19,14 +19,14 @@ from chaos.judgement import (
     Table,
     Verdict,
 )
-from chaos.links import Link, Stream, Toxic, latency
-from chaos.modes import Mode
-from chaos.plan import NODES, ClientPlan, TrialPlan
+from chaos.model.links import Link, Stream, Toxic, latency
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Recording, Trial
+from chaos.model.windows import broken, quiet
 from chaos.predictions.staleness import Visibility, visibility
-from chaos.recording import Operation, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.windows import broken, quiet
-from chaos.workloads.looks import Looks, lag_note
+from chaos.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.trial.stage import Stage, Traffic
+from chaos.workloads.timed_reads import Looks, lag_note
 from chaos.workloads.traced import Traced
 
 WRITER, TRACER = "writer", "tracer"

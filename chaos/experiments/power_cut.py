@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from chaos.breaking import LOST_FILES
-from chaos.checkers.telling import counted
-from chaos.experiment import Experiment
-from chaos.faults import Killed, Scheduled
-from chaos.judgement import Figure, Findings
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.recording import Outcome, Trial
+from chaos.checkers.support.messages import counted
+from chaos.experiments.experiment import Experiment
+from chaos.model.faults import Killed, Scheduled
+from chaos.model.findings import Figure, Findings
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome, Trial
+from chaos.trial.breaking import LOST_FILES
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 MODES: Final = (Mode(r=2, w=2, sloppy=False), Mode(r=1, w=1, sloppy=True))

@@ -6,15 +6,15 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.linearizability import NotLinearizable, Result, Unknown, check_each
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.telling import counted
-from chaos.experiment import Experiment
-from chaos.judgement import Figure, Findings, Lanes, RuleOutcome, Table, Verdict
-from chaos.links import Stream, latency
-from chaos.modes import Conflicts, Mode
-from chaos.plan import NODES, ClientPlan, TrialPlan
-from chaos.recording import Operation, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.windows import broken
+from chaos.checkers.support.messages import counted
+from chaos.experiments.experiment import Experiment
+from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table, Verdict
+from chaos.model.links import Stream, latency
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Operation, Recording, Trial
+from chaos.model.windows import broken
+from chaos.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.races import Races
 
 WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.experiment import Experiment
-from chaos.faults import Killed, Scheduled
-from chaos.judgement import Figure, Findings
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.playing import play
-from chaos.recording import Trial
-from chaos.stage import Stage
-from chaos.waiting import until
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.experiments.experiment import Experiment
+from chaos.host.waiting import until
+from chaos.model.faults import Killed, Scheduled
+from chaos.model.findings import Figure, Findings
+from chaos.model.modes import Mode
+from chaos.model.recording import Trial
+from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.trial.playing import play
+from chaos.trial.stage import Stage
 from chaos.workloads.registers import Registers
 
 STRICT: Final = Mode(r=2, w=2, sloppy=False)

@@ -8,13 +8,13 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.telling import Breach, ruled
-from chaos.experiment import Experiment
-from chaos.judgement import Figure, Findings, RuleOutcome
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
-from chaos.recording import Trial
-from chaos.stage import Stage, Traffic
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.experiment import Experiment
+from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Trial
+from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 from dynamo.errors import DynamoError
 

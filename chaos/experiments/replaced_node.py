@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from random import Random
 
-from chaos.checkers.met import HINT
-from chaos.experiment import Experiment
+from chaos.checkers.coverage import HINT
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.moves import all_answered, what_clients_saw
-from chaos.faults import Lost, known
-from chaos.modes import Mode
-from chaos.plan import NODES, Change, TrialPlan, in_each
+from chaos.model.faults import Lost, known
+from chaos.model.modes import Mode
+from chaos.trial.plan import NODES, Change, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 NEW = "n6"

@@ -5,17 +5,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.telling import Breach, counted, ruled, told
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.experiments.additions import Additions, Overwritten, additions, called
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
-from chaos.faults import Cut, known
-from chaos.judgement import Figure, Findings, Lanes, RuleOutcome, Table
-from chaos.links import CutKind, preferred
-from chaos.modes import Conflicts, Mode
-from chaos.plan import ClientPlan, Flow, TrialPlan
-from chaos.recording import Operation, Outcome, Recording, Trial
-from chaos.windows import broken
+from chaos.model.faults import Cut, known
+from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
+from chaos.model.links import CutKind, preferred
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Operation, Outcome, Recording, Trial
+from chaos.model.windows import broken
+from chaos.trial.plan import ClientPlan, Flow, TrialPlan
 from chaos.workloads.elements import Loss, elements
 from chaos.workloads.set_add import SetAdd
 

@@ -4,19 +4,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.counters import rise
-from chaos.checkers.telling import Breach, counted, ruled, told
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import ACTIONS, TAIL_S, quantile_ms
-from chaos.faults import Disturbed, Scheduled
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import Link, Stream, Toxic, all_links, latency
-from chaos.modes import Mode
-from chaos.plan import NODES, TrialPlan, in_each
+from chaos.model.faults import Disturbed, Scheduled
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import Link, Stream, Toxic, all_links, latency
+from chaos.model.modes import Mode
+from chaos.model.recording import Fault, Operation, Outcome, Placement, Recording, Trial
+from chaos.model.windows import Window, broken, quiet
 from chaos.predictions.availability import READ, WRITE
 from chaos.predictions.delays import median_ms
-from chaos.recording import Fault, Operation, Outcome, Placement, Recording, Trial
-from chaos.windows import Window, broken, quiet
+from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 ONE: Final = Mode(r=1, w=1, sloppy=True)

@@ -5,21 +5,21 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from chaos.checkers import staleness
-from chaos.checkers.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.last_write_wins import lost_updates
-from chaos.checkers.met import HINT, REPAIR, SIBLINGS, UNMET
-from chaos.checkers.telling import Breach, counted, ruled, told
-from chaos.experiment import Experiment
+from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import TAIL_S, percent_ok
 from chaos.experiments.swarm import ROUND_S, draw
-from chaos.faults import ClockOff, FaultPlan
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import CutKind
-from chaos.modes import Mode
-from chaos.plan import NODES, Flow, TrialPlan, crew
-from chaos.playing import play
-from chaos.recording import Fault, Recording, Trial
-from chaos.stage import Stage
+from chaos.model.faults import ClockOff, FaultPlan
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import CutKind
+from chaos.model.modes import Mode
+from chaos.model.recording import Fault, Recording, Trial
+from chaos.trial.plan import NODES, Flow, TrialPlan, crew
+from chaos.trial.playing import play
+from chaos.trial.stage import Stage
 from chaos.workloads.once import Once
 
 CALM_S: Final = 3.0

@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, NamedTuple, TypeVar
 
-from chaos.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused, Scheduled
-from chaos.links import (
+from chaos.model.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused, Scheduled
+from chaos.model.links import (
     CutKind,
     Link,
     Stream,
@@ -30,8 +30,8 @@ from chaos.links import (
     slicer,
     split,
 )
-from chaos.modes import Conflicts, Mode
-from chaos.plan import NODES, Flow
+from chaos.model.modes import Conflicts, Mode
+from chaos.trial.plan import NODES, Flow
 from chaos.workloads.blind import Blind
 from chaos.workloads.cart import Cart
 from chaos.workloads.claims import Claims

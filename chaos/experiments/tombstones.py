@@ -9,10 +9,10 @@ from typing import Final
 
 from chaos.checkers.causality import Causality
 from chaos.checkers.missed import Place, by_object
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.judgement import RuleOutcome, Table
-from chaos.recording import Action, Operation, Outcome, Trial
-from chaos.workloads.doomed import LOOK, Fate
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.model.findings import RuleOutcome, Table
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.workloads.scripted_deletes import LOOK, Fate
 from chaos.workloads.workload import PRELOAD
 
 FORGOTTEN_S_MAX: Final = 60.0

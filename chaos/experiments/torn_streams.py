@@ -7,18 +7,18 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from chaos.checkers.telling import Breach, counted, ruled, told
-from chaos.clients import NEVER_RETURNED
-from chaos.experiment import Experiment
+from chaos.access.clients import NEVER_RETURNED
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import TAIL_S, percent_ok
-from chaos.judgement import Figure, Findings, RuleOutcome, Table
-from chaos.links import Link, Stream, Toxic, limit_data, reset_peer, slicer
-from chaos.modes import Mode
-from chaos.open_files import open_files
-from chaos.plan import NODES, TrialPlan, crew
-from chaos.recording import Operation, Outcome, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.windows import Window, broken
+from chaos.host.open_files import open_files
+from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.links import Link, Stream, Toxic, limit_data, reset_peer, slicer
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation, Outcome, Recording, Trial
+from chaos.model.windows import Window, broken
+from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd

@@ -4,16 +4,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from chaos.checkers.missed import by_object
-from chaos.checkers.telling import Breach, at, counted, ruled, told
-from chaos.experiment import Experiment
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
 from chaos.experiments.additions import Additions, additions, called, left
-from chaos.judgement import Figure, Findings, Lanes, RuleOutcome, Table
-from chaos.links import PAST, CutKind, preferred, split
-from chaos.modes import Conflicts, Mode
-from chaos.plan import NODES, ClientPlan, TrialPlan
-from chaos.recording import Fault, Operation, Outcome, Placement, Recording, Trial
-from chaos.stage import Stage, Traffic
-from chaos.waiting import until
+from chaos.experiments.experiment import Experiment
+from chaos.host.waiting import until
+from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
+from chaos.model.links import PAST, CutKind, preferred, split
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Fault, Operation, Outcome, Placement, Recording, Trial
+from chaos.trial.plan import NODES, ClientPlan, TrialPlan
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.turns import Turns
 
 SIDES: Final = {"A": NODES[:2], "B": NODES[2:]}

@@ -33,8 +33,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from chaos.cache import cache_directory
 from chaos.errors import PowerError
+from chaos.host.cache import cache_directory
 
 _SOURCE: Final = Path(__file__).with_suffix(".c")
 _OPTIONS: Final = ("-shared", "-fPIC", "-O2", "-pthread", "-U_FORTIFY_SOURCE")

@@ -21,9 +21,9 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from chaos.links import CutKind, Way, unanswered
-from chaos.modes import Mode
-from chaos.recording import Action, Operation, Placement, Trial
+from chaos.model.links import CutKind, Way, unanswered
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Placement, Trial
 
 Place = tuple[str, str]
 """Bucket and key."""

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from chaos.errors import RecordingError
-from chaos.judgement import Judgement
-from chaos.recording import Recording
+from chaos.model.findings import Judgement
+from chaos.model.recording import Recording
 from chaos.report.export import junit_of, summary_of
 from chaos.report.gallery import gallery_of
 from chaos.report.notes import Notes

@@ -7,7 +7,7 @@ from rich.text import Text
 
 from chaos.checkers.history.judging import LEVELS, Judged, decide
 from chaos.checkers.history.reading import History
-from chaos.judgement import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict
 from chaos.report.words import clean, counted
 
 _SIGNS: Final = {

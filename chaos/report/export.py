@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 
 import msgspec
 
-from chaos.judgement import Availability, Figure, Judgement, Verdict
+from chaos.model.findings import Availability, Figure, Judgement, Verdict
 from chaos.report.words import MEANINGS, clean, number
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from chaos.judgement import Judgement
-from chaos.recording import Recording, Trial
+from chaos.model.findings import Judgement
+from chaos.model.recording import Recording, Trial
 from chaos.report.charts.availability import availability
 from chaos.report.charts.cap_map import cap_map
 from chaos.report.charts.convergence import convergence

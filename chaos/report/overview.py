@@ -8,7 +8,7 @@ from typing import Final
 
 from markupsafe import Markup
 
-from chaos.judgement import Judgement, RuleOutcome, Verdict, overall
+from chaos.model.findings import Judgement, RuleOutcome, Verdict, overall
 from chaos.report.build import PAGE, write
 from chaos.report.page import environment
 from chaos.report.words import MEANINGS, SIGNS

@@ -7,8 +7,8 @@ from importlib.resources import files
 import jinja2
 from markupsafe import Markup
 
-from chaos.judgement import Figure, Judgement, RuleOutcome, Verdict
-from chaos.recording import Recording, Trial
+from chaos.model.findings import Figure, Judgement, RuleOutcome, Verdict
+from chaos.model.recording import Recording, Trial
 from chaos.report.gallery import Gallery
 from chaos.report.grouping import rules_of
 from chaos.report.style import Chart

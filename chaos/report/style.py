@@ -16,8 +16,8 @@ from matplotlib.axes import Axes
 from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 
-from chaos.judgement import Table
-from chaos.recording import Outcome
+from chaos.model.findings import Table
+from chaos.model.recording import Outcome
 from chaos.report.words import clean
 
 INK = "#1f2933"

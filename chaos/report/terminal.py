@@ -14,8 +14,8 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from chaos.judgement import Availability, Figure, Judgement, Verdict
-from chaos.recording import Recording, Trial
+from chaos.model.findings import Availability, Figure, Judgement, Verdict
+from chaos.model.recording import Recording, Trial
 from chaos.report.grouping import rules_of
 from chaos.report.times import (
     answered_by_bin,

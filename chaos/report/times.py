@@ -4,9 +4,9 @@ import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from chaos.recording import Fault, Operation, Trial
+from chaos.model.recording import Fault, Operation, Trial
+from chaos.model.windows import noticed
 from chaos.report.words import clean
-from chaos.windows import noticed
 
 ROAMING = "roaming"
 

@@ -3,7 +3,7 @@
 from math import isfinite
 from typing import Final
 
-from chaos.judgement import Figure, Verdict
+from chaos.model.findings import Figure, Verdict
 
 NOTHING = "-"
 

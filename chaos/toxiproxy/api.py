@@ -20,7 +20,7 @@ from toxiproxy.api import APIConsumer
 from toxiproxy.exceptions import InvalidToxic, NotFound, ProxyExists
 
 from chaos.errors import MeshError
-from chaos.links import (
+from chaos.model.links import (
     AddToxic,
     ChangeToxic,
     Enable,

@@ -25,8 +25,8 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from chaos.cache import cache_directory
 from chaos.errors import MeshError, ServerMissing
+from chaos.host.cache import cache_directory
 from chaos.toxiproxy.api import Api
 from chaos.toxiproxy.server import VERSION, ToxiproxyServer
 from dynamo.core.ids import Address

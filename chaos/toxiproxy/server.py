@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from chaos.errors import MeshError
-from chaos.ports import HOST, free_ports
+from chaos.host.ports import HOST, free_ports
 from chaos.toxiproxy.api import Api
 from dynamo.core.ids import Address
 

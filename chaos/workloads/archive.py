@@ -3,9 +3,9 @@
 from collections.abc import Collection, Mapping
 from random import Random
 
-from chaos.clients import LabClient
+from chaos.access.clients import LabClient
 from chaos.errors import ClusterError
-from chaos.modes import Mode
+from chaos.model.modes import Mode
 from chaos.workloads.workload import Memory, Workload
 
 

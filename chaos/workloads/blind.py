@@ -7,8 +7,8 @@ and then: a client reads, and writes with the context of what it was shown.
 from random import Random
 from typing import Final
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload
 

@@ -8,8 +8,8 @@ of which knows of another: all must be there as siblings, and one look at a repl
 from collections.abc import Mapping
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.workload import Workload
 
 

@@ -7,8 +7,8 @@ acknowledged, and are siblings then.
 
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.workload import Workload
 
 

@@ -5,8 +5,8 @@ What was deleted must not come back, and what was written after a delete must no
 
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.workload import Workload
 
 

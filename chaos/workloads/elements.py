@@ -7,8 +7,8 @@ the cart is the example). What a write added or removed follows from what it was
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from chaos.recording import Operation, Outcome, ReplicaState
-from chaos.values import named
+from chaos.model.recording import Operation, Outcome, ReplicaState
+from chaos.model.values import named
 
 _BETWEEN = ","
 

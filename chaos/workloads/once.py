@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.workload import Workload
 
 

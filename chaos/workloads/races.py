@@ -11,10 +11,10 @@ from itertools import cycle
 from random import Random
 from typing import Final
 
-from chaos.clients import LabClient
+from chaos.access.clients import LabClient
 from chaos.errors import SettingError
-from chaos.modes import Mode
-from chaos.recording import Placement
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
 from chaos.workloads.workload import Memory, Workload
 
 READS_AFTER: Final = 2

@@ -7,8 +7,8 @@ so reads and writes are independent requests, and the availability of each can b
 from collections.abc import Mapping
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Memory, Workload
 

@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import count
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.elements import elements, payload
 from chaos.workloads.workload import Workload
 

@@ -8,9 +8,9 @@ from itertools import cycle
 from random import Random
 from typing import Final
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
-from chaos.recording import Placement
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
 from chaos.workloads.workload import Memory, Workload
 from dynamo.core.receipts import Account, Receipt
 

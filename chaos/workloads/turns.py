@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 from random import Random
 
-from chaos.clients import LabClient
-from chaos.modes import Mode
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.elements import elements, payload
 from chaos.workloads.workload import Workload
 

@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from random import Random
 from typing import ClassVar, Final
 
-from chaos.clients import LabClient, Reply
+from chaos.access.clients import LabClient, Reply
+from chaos.access.observer import Place
 from chaos.errors import ClusterError
-from chaos.modes import Mode
-from chaos.observer import Place
-from chaos.recording import Outcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome
 
 PRELOAD: Final = "preload"
 """The note of operations that put objects in place before anything is broken."""

@@ -35,7 +35,7 @@ class Heads(dict[Actor, int]):
     """A context with only the actors of live values, and the newest dot of each.
 
     These are the heads of the key's history: a client that has seen them has also seen every dot
-    that is left out. `node/requests/whole_contexts.py` adds those dots before a write.
+    that is left out. `node/requests/writes/whole_contexts.py` adds those dots before a write.
     """
 
     __slots__ = ()

@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from dynamo.api.admission import BEAT_S, Admission
+from dynamo.api.large_answers import LARGE_BYTES, LargeAnswers
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded
 from dynamo.http.epoch_header import epoch_line, known_epoch
 from dynamo.http.failures import WRITING, failed, reply_to
-from dynamo.http.flow.admission import BEAT_S, Admission
 from dynamo.http.flow.compression import Compressor
-from dynamo.http.flow.large_answers import LARGE_BYTES, LargeAnswers
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.render import http_date
 from dynamo.http.reply import Reply, Stream, text

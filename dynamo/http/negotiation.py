@@ -175,7 +175,7 @@ class Current(NamedTuple):
     modified_at_ms: int
 
 
-def guards_read(headers: Headers) -> bool:
+def has_read_conditions(headers: Headers) -> bool:
     """Whether a read has conditions."""
     return (
         "If-None-Match" in headers

@@ -22,8 +22,6 @@ from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Part
-from dynamo.node.placement.copying import Copying
-from dynamo.node.placement.inventory import Inventory
 from dynamo.node.placement.leaving import Leaving
 from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
@@ -31,6 +29,8 @@ from dynamo.node.placement.steering import Steering
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
 from dynamo.node.stores import Stores
+from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.partition_pages import Inventory
 from dynamo.storage.engine import Engine
 
 FOUNDING_TRIES: Final = 20

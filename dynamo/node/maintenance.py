@@ -13,17 +13,17 @@ from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.part import Part
-from dynamo.node.pulling import Pulling
-from dynamo.node.repair.anti_entropy import AntiEntropy
-from dynamo.node.repair.comparison import TreeAnswers
-from dynamo.node.repair.divergence import Divergence
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
-from dynamo.node.repair.orphans import Orphans
 from dynamo.node.repair.scrubbing import Scrubbing
-from dynamo.node.requests.version_generator import VersionGenerator
+from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stats import Counters
 from dynamo.node.stores import Stores
+from dynamo.node.sync.anti_entropy import AntiEntropy
+from dynamo.node.sync.comparison import TreeAnswers
+from dynamo.node.sync.divergence import Divergence
+from dynamo.node.sync.orphans import Orphans
+from dynamo.node.sync.pulling import Pulling
 from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import Tombstones

@@ -41,28 +41,28 @@ from dynamo.node.membership.bucket_properties import BucketProperties
 from dynamo.node.membership.bucket_types import BucketTypes
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.copies import check_old_address, forget_originals
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.joining import Joining
-from dynamo.node.membership.links import Links
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
-from dynamo.node.operations import Operations
 from dynamo.node.part import Asked, Handlers, Part, merged
-from dynamo.node.placement.epochs import Epochs
-from dynamo.node.repair.divergence import Divergence
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.large_states import Transfer
+from dynamo.node.peers.links import Links
+from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.replica import Replica
+from dynamo.node.reports.local import Operations
 from dynamo.node.reports.reports import Reports
-from dynamo.node.requests.batches.answers import BatchAnswers
-from dynamo.node.requests.batches.puts import PutBatches
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.replica import Replica
-from dynamo.node.requests.version_generator import VersionGenerator
-from dynamo.node.requests.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
 from dynamo.node.stores import Stores
+from dynamo.node.sync.divergence import Divergence
 from dynamo.node.tasks import Tasks, woken
-from dynamo.node.transfer import Transfer
 from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
@@ -180,7 +180,7 @@ class Node:
 
         # The order matters: later parts use earlier ones, and some draw from `rng`.
         self.view = self._make_view()
-        self._memory = FactMemory(engine, self.view.facts)
+        self._memory = FactStore(engine, self.view.facts)
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
         self.links = self._make_links(wire, frame_bytes_max)
@@ -330,7 +330,7 @@ class Node:
             siblings_max=self.config.siblings_max,
             siblings_bytes_max=self.config.siblings_bytes_max,
             on_detached=self.stores.watch.removed_key,
-            is_hinted=self.stores.hints.speaks_of,
+            is_hinted=self.stores.hints.has_hint,
         )
 
     def _make_maintenance(self) -> Maintenance:

@@ -17,9 +17,12 @@ PROTOCOL_VERSION = 7
 MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""
 
+KEYS_MAX = 64
+"""Keys in a batch. More would save little, and the first would wait longer for the last."""
+
 ANY_EPOCH = 0
 """Instead of the epoch of the sender's placement: the answer counts towards no quorum, so a replica
-need not know the same placement (`node/placement/epochs.py`)."""
+need not know the same placement (`node/peers/epochs.py`)."""
 
 
 # -- requests ------------------------------------------------------------------------------------
@@ -314,7 +317,7 @@ class AskReport(NamedTuple):
     """Asks for the peer's part of a report for operators. Answered by `ReportMade`.
 
     Attributes:
-        name: of the report (`node/reports/inquiry.py`).
+        name: of the report (`node/reports/report_requests.py`).
         key: encoded, if the report is about a key; otherwise empty.
     """
 

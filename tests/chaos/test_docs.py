@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from chaos.experiments.catalogue import EXPERIMENTS, SETS
-from chaos.recording import read_run
+from chaos.model.recording import read_run
 
 ROOT = Path(__file__).parents[2]
 

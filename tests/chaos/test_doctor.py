@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.doctor import examine
-from chaos.packages import MODULES
-from chaos.probes import NAMES
+from chaos.access.probes import NAMES
+from chaos.host.packages import MODULES
+from chaos.run.doctor import examine
 from tests.chaos.conftest import NOWHERE
 
 pytestmark = pytest.mark.chaos

@@ -9,8 +9,11 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from chaos.access.mesh import Mesh, NodePorts
+from chaos.access.probes import FRAME, Answer, Connection
 from chaos.errors import MeshError, SettingError
-from chaos.links import (
+from chaos.host.ports import HOST, free_base_port, free_ports
+from chaos.model.links import (
     AddToxic,
     CutKind,
     Link,
@@ -26,10 +29,7 @@ from chaos.links import (
     requests_only,
     split,
 )
-from chaos.mesh import Mesh, NodePorts
-from chaos.ports import HOST, free_base_port, free_ports
-from chaos.probes import FRAME, Answer, Connection
-from chaos.recording import Edge
+from chaos.model.recording import Edge
 from chaos.toxiproxy.api import Api, ProxySpec
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually

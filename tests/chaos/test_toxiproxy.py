@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from chaos.access.probes import NAMES, PRIMITIVES, Scratch, observe, prove
 from chaos.errors import MeshError, ServerMissing
-from chaos.links import AddToxic, LinkState, Stream, latency
-from chaos.ports import free_ports
-from chaos.probes import NAMES, PRIMITIVES, Scratch, observe, prove
+from chaos.host.ports import free_ports
+from chaos.model.links import AddToxic, LinkState, Stream, latency
 from chaos.toxiproxy import getting, server
 from chaos.toxiproxy.api import Api, ProxySpec
 from chaos.toxiproxy.getting import Route, RouteFailed, find, find_or_get, get

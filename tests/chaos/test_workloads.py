@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from chaos.clients import History, LabClient
-from chaos.load import Load, Stream
-from chaos.modes import BUCKET_TYPES, Conflicts, Mode
-from chaos.observer import Observer
-from chaos.recording import Operation, Outcome
+from chaos.access.clients import History, LabClient
+from chaos.access.observer import Observer
+from chaos.model.modes import BUCKET_TYPES, Conflicts, Mode
+from chaos.model.recording import Operation, Outcome
+from chaos.trial.load import Load, Stream
 from chaos.workloads.blind import Blind
 from chaos.workloads.cart import Cart
 from chaos.workloads.deletes import Deletes

@@ -17,11 +17,11 @@ from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.storage.engine import Table
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import held, hints, holders
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import held, hints, holders
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 from tests.unit.core.moves.clusters import born
 
 pytestmark = pytest.mark.simulation

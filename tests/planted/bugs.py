@@ -27,18 +27,20 @@ from dynamo.core.siblings import EMPTY, Context, Heads, Siblings
 from dynamo.errors import QuorumError
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.repair import comparison, handoff
-from dynamo.node.requests import read_repair, writes
-from dynamo.node.requests import version_generator as minting
-from dynamo.node.requests.batches.answers import BatchAnswers
+from dynamo.node.peers.large_states import Transfer
+from dynamo.node.repair import handoff
+from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.replica import Replica
-from dynamo.node.requests.version_generator import VersionGenerator
-from dynamo.node.requests.whole_contexts import WholeContexts
-from dynamo.node.requests.writer import Writer
+from dynamo.node.requests.reads import read_repair
+from dynamo.node.requests.writes import version_generator as minting
+from dynamo.node.requests.writes import write as writes
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores import Stores
+from dynamo.node.sync import comparison
 from dynamo.node.tombstones.collector import Tombstones
-from dynamo.node.transfer import Transfer
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.hints.hints import HintStore

@@ -17,14 +17,14 @@ from dynamo.core.codec import decode_siblings
 from dynamo.core.quorum import Conflicts, ReadTally, Verdict
 from dynamo.core.siblings import Siblings
 from dynamo.http.resources.object_writes import ObjectWrites
-from dynamo.node.repair.comparison import TreeAnswers
 from dynamo.node.repair.handoff import Handoff
+from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.forwarding import Written
-from dynamo.node.requests.hedging.latencies import Latencies
-from dynamo.node.requests.replica import Replica
-from dynamo.node.requests.writer import Writer
-from dynamo.node.requests.writes import Write
+from dynamo.node.requests.reads.latencies import Latencies
+from dynamo.node.requests.writes.forwarding import Written
+from dynamo.node.requests.writes.write import Write
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.rpc.messages import MISSING, Done
 from dynamo.storage import objects
 from dynamo.storage.disk.lmdb_engine import LmdbEngine

@@ -7,13 +7,14 @@ from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.moves.agreement import Promises
 from dynamo.core.moves.survey import Survey
 from dynamo.errors import PlacementAhead, PlacementPassed
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.peers.epochs import Epochs
 from dynamo.node.placement import voter
-from dynamo.node.placement.copying import Copying
-from dynamo.node.placement.epochs import Epochs
 from dynamo.node.placement.leaving import Leaving
-from dynamo.node.requests import reads, writes
-from dynamo.node.requests.writer import Writer
+from dynamo.node.requests.reads import read as reads
+from dynamo.node.requests.writes import write as writes
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.node.sync.new_replicas import Copying
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 
@@ -60,7 +61,7 @@ def the_stage_is_not_on_disk():
 
         return commit
 
-    return replaced(FactMemory, "_commit", wrong)
+    return replaced(FactStore, "_commit", wrong)
 
 
 def a_refused_write_keeps_its_answers():

@@ -19,7 +19,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.simulation.trial import REPLAY, Result, run
+from tests.simulation.support.trial import REPLAY, Result, run
 
 
 @dataclass(slots=True, kw_only=True)

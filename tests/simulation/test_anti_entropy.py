@@ -17,13 +17,13 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 from dynamo.node.calls import Send
 from dynamo.node.node import Node
-from dynamo.node.repair import orphans
+from dynamo.node.sync import orphans
 from dynamo.storage.engine import Table
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import held, primaries
-from tests.simulation.links import Cut, Weather
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

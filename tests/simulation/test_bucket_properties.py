@@ -6,11 +6,11 @@ import pytest
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import QuorumError
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -12,10 +12,10 @@ from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.rpc.messages import ConfirmType, Reply, TypeHeld
-from tests.simulation.links import Cut, Weather
-from tests.simulation.process import ProcessDied
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

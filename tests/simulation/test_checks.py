@@ -2,7 +2,7 @@ from collections.abc import Collection
 
 import pytest
 
-from tests.simulation.checks import Outcome, Read, Write, check
+from tests.simulation.support.checks import Outcome, Read, Write, check
 
 OK, FAIL, INFO = Outcome.ACKNOWLEDGED, Outcome.FAILED, Outcome.UNKNOWN
 

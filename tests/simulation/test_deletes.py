@@ -14,11 +14,11 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import pacing
 from dynamo.storage.engine import Table
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import hints, holders, primaries
-from tests.simulation.links import Cut, Weather
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import hints, holders, primaries
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

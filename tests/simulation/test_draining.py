@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from dynamo.core.quorum import WriteQuorum
-from tests.simulation.asking import key_of, put
-from tests.simulation.copies import primaries
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options
+from tests.simulation.support.asking import key_of, put
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Address, NodeId
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import RPC_PORT, Options, World, until
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import RPC_PORT, Options, World, until
 
 pytestmark = pytest.mark.simulation
 

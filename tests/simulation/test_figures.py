@@ -16,8 +16,8 @@ from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -22,14 +22,14 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest
 from dynamo.node.placement import steering
-from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
-from tests.simulation.copies import held, primaries
-from tests.simulation.history import History
-from tests.simulation.links import Cut
-from tests.simulation.reshaping import STAGES, changed, left_behind
-from tests.simulation.scenario import in_world
-from tests.simulation.workload import Client, Mix
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.history import History
+from tests.simulation.support.links import Cut
+from tests.simulation.support.reshaping import STAGES, changed, left_behind
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.workload import Client, Mix
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

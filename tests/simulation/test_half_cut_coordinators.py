@@ -7,11 +7,11 @@ import pytest
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import QuorumError
-from tests.simulation.asking import key_of, put
-from tests.simulation.copies import holders, primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World
+from tests.simulation.support.asking import key_of, put
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

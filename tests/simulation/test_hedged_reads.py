@@ -11,11 +11,11 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.node.calls import committed
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import holders, primaries
-from tests.simulation.links import Weather
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.links import Weather
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -16,11 +16,18 @@ from dynamo.errors import BadRequest, QuorumError
 from dynamo.node.calls import Respond
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX
 from dynamo.rpc.messages import ReplicaPut
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import held, hints, holders, primaries, tombstones, wrong_ledgers
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import (
+    held,
+    hints,
+    holders,
+    primaries,
+    tombstones,
+    wrong_ledgers,
+)
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -18,13 +18,13 @@ from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Written
 from dynamo.rpc.messages import GossipExchange, GossipFacts
 from dynamo.storage.memory_engine import Fault
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import hints
-from tests.simulation.links import Cut
-from tests.simulation.nemesis import Nemesis, Troubles
-from tests.simulation.process import ProcessDied
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import hints
+from tests.simulation.support.links import Cut
+from tests.simulation.support.nemesis import Nemesis, Troubles
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

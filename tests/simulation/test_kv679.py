@@ -14,10 +14,10 @@ import pytest
 from dynamo.config import ClusterConfig
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import hints, holders, primaries
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import hints, holders, primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -6,10 +6,10 @@ import pytest
 
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.reshaping import changed
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -9,11 +9,11 @@ from dynamo.core.conflicts import visible_values
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
-from tests.simulation.asking import get, key_of
-from tests.simulation.copies import held, hints, primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options
+from tests.simulation.support.asking import get, key_of
+from tests.simulation.support.copies import held, hints, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -15,11 +15,11 @@ from dynamo.node.coverage import scans
 from dynamo.node.node import Node
 from dynamo.storage.engine import Table
 from dynamo.storage.records import place_of
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import hints, primaries, unsettled
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import hints, primaries, unsettled
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

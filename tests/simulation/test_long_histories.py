@@ -15,10 +15,10 @@ from dynamo.core import siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Heads
-from tests.simulation.asking import delete, get, key_of, put, seen_in
-from tests.simulation.copies import holders, primaries, unsettled
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders, primaries, unsettled
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

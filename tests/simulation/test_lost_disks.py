@@ -7,11 +7,11 @@ import pytest
 
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

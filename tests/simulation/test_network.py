@@ -7,12 +7,12 @@ import pytest
 
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import Wire
-from tests.simulation.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
-from tests.simulation.links import Cut, Weather
-from tests.simulation.loop import VirtualLoop, simulate
-from tests.simulation.network import DIAL_S_MAX, Network
-from tests.simulation.process import Process
-from tests.simulation.trace import Trace
+from tests.simulation.support.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.loop import VirtualLoop, simulate
+from tests.simulation.support.network import DIAL_S_MAX, Network
+from tests.simulation.support.process import Process
+from tests.simulation.support.trace import Trace
 
 PORT = 9098
 # Nothing below waits longer than this for what is under way.

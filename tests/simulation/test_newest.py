@@ -2,8 +2,8 @@ import math
 
 import pytest
 
-from tests.simulation.checks import Outcome, Read, Write
-from tests.simulation.newest import check_newest
+from tests.simulation.support.checks import Outcome, Read, Write
+from tests.simulation.support.newest import check_newest
 
 OK, FAIL, INFO = Outcome.ACKNOWLEDGED, Outcome.FAILED, Outcome.UNKNOWN
 

@@ -5,12 +5,12 @@ import pytest
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import Overloaded
-from dynamo.node.requests.client_write import ClientWrite
+from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.storage.engine import OnCommit
-from tests.simulation.asking import key_of, put
-from tests.simulation.copies import holders, primaries
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World
+from tests.simulation.support.asking import key_of, put
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

@@ -12,21 +12,21 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
 from tests.planted.bugs import Bug
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import held, primaries
-from tests.simulation.links import Cut
-from tests.simulation.nemesis import Troubles
-from tests.simulation.plans import (
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.nemesis import Troubles
+from tests.simulation.support.plans import (
     POLICIES,
     SIBLINGS_BYTES_MAX,
     Plan,
     draw_steady,
     with_small_limits,
 )
-from tests.simulation.scenario import in_world
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.trial import follow
+from tests.simulation.support.world import Options, World
 from tests.simulation.test_long_histories import left_after_a_write_where_much_was_missed
-from tests.simulation.trial import follow
-from tests.simulation.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

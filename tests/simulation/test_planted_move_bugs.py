@@ -21,12 +21,12 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.placement.steering import Steering
 from tests.planted import move_bugs
 from tests.planted.replacing import replaced
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import hints, primaries
-from tests.simulation.links import Cut, Weather
-from tests.simulation.reshaping import changed, left_behind
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import hints, primaries
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.reshaping import changed, left_behind
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

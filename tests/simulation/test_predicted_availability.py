@@ -6,16 +6,16 @@ from itertools import permutations
 
 import pytest
 
-from chaos.modes import Mode
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
 from chaos.predictions.availability import READ, WRITE, all_but, is_answered
-from chaos.recording import Placement
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import RequestError
-from tests.simulation.asking import get, key_of, put
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World
+from tests.simulation.support.asking import get, key_of, put
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

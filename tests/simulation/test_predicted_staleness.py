@@ -10,11 +10,11 @@ import pytest
 
 from chaos.predictions.staleness import Reading, Writing, legs, visibility
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
-from tests.simulation.asking import get, key_of, put
-from tests.simulation.copies import primaries
-from tests.simulation.links import Weather
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options
+from tests.simulation.support.asking import get, key_of, put
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.links import Weather
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -17,11 +17,11 @@ from dynamo.node.node import Node
 from dynamo.node.requests.tracing import Trace
 from dynamo.rpc.failures import TEXT_CHARS_MAX
 from dynamo.rpc.messages import Failed, ForwardPut, PutDone, ReplicaPut, Reply, Request
-from tests.simulation.asking import key_of, put
-from tests.simulation.copies import held, primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import key_of, put
+from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

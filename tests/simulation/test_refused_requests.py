@@ -9,12 +9,12 @@ import pytest
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded, QuorumError
-from dynamo.node.requests.notable import NOTABLE_PER_S_MAX, SAMPLE_EVERY
-from tests.simulation.asking import get, key_of, put
-from tests.simulation.copies import primaries
-from tests.simulation.links import Weather
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options
+from dynamo.node.requests.slow_requests import NOTABLE_PER_S_MAX, SAMPLE_EVERY
+from tests.simulation.support.asking import get, key_of, put
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.links import Weather
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 

@@ -11,9 +11,9 @@ from dynamo.errors import BadRequest, NotReady, StartupError
 from dynamo.node.calls import call
 from dynamo.node.node import Node
 from dynamo.rpc.messages import ReplicaPut, Reply
-from tests.simulation.asking import key_of
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -10,10 +10,10 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.history import STEPS
 from dynamo.errors import DynamoError
-from tests.simulation.asking import get, key_of, put
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, until
+from tests.simulation.support.asking import get, key_of, put
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

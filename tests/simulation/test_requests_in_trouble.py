@@ -5,12 +5,12 @@ import pytest
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import hints, holders, primaries, unsettled
-from tests.simulation.links import Cut
-from tests.simulation.process import ProcessDied
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import hints, holders, primaries, unsettled
+from tests.simulation.support.links import Cut
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

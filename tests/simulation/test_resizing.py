@@ -16,10 +16,10 @@ from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.calls import committed
-from tests.simulation.asking import BUCKET, get, key_of, put, seen_in
-from tests.simulation.copies import holders, primaries
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, until
+from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 

@@ -11,8 +11,8 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.records import place_of
-from tests.simulation.asking import get, key_of, put, seen_in
-from tests.simulation.copies import (
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.copies import (
     held,
     hints,
     only_copy_is_damaged,
@@ -21,8 +21,8 @@ from tests.simulation.copies import (
     wrong_ledgers,
     wrong_trees,
 )
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World, until
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World, until
 
 pytestmark = pytest.mark.simulation
 

@@ -13,11 +13,11 @@ from dynamo.core.values import Value
 from dynamo.node.node import Node
 from dynamo.rpc.messages import ReplicaPut
 from tests.planted.tombstone_bugs import takes_messages_however_old
-from tests.simulation.asking import key_of
-from tests.simulation.copies import holders, primaries
-from tests.simulation.links import Cut
-from tests.simulation.scenario import in_world
-from tests.simulation.world import Options, World
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, World
 
 pytestmark = pytest.mark.simulation
 

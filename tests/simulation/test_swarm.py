@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.nemesis import DISKS, LINKS, LOSSES, MACHINES
-from tests.simulation.plans import draw
-from tests.simulation.reshaping import CHANGES, DEATHS, RESIZE
+from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES
+from tests.simulation.support.plans import draw
+from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
+from tests.simulation.support.trial import Result, run
 from tests.simulation.swarm import Campaign
-from tests.simulation.trial import Result, run
 
 pytestmark = pytest.mark.simulation
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in
 from chaos.checkers.missed import is_read
-from chaos.checkers.telling import Breach
-from chaos.recording import Action, Operation, Outcome
+from chaos.checkers.support.messages import Breach
+from chaos.model.recording import Action, Operation, Outcome
 
 
 def inventions(history: History) -> Iterator[Breach]:

@@ -15,9 +15,9 @@ from chaos.checkers.history.reading import History
 from chaos.checkers.history.reads import SETTLED_S, Reads
 from chaos.checkers.missed import is_read
 from chaos.checkers.sessions import Guarantee
-from chaos.checkers.telling import Breach, counted, ruled
-from chaos.judgement import RuleOutcome, Verdict
-from chaos.recording import Trial, TrialHead
+from chaos.checkers.support.messages import Breach, counted, ruled
+from chaos.model.findings import RuleOutcome, Verdict
+from chaos.model.recording import Trial, TrialHead
 
 
 class Rule(enum.StrEnum):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from chaos.checkers.history.reading import History
 from chaos.checkers.missed import by_object, is_read
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.recording import Action, Operation, Outcome
 
 
 class Key(NamedTuple):

@@ -6,8 +6,8 @@ from chaos.checkers.history.keys import keys
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in, written_in
 from chaos.checkers.sessions import Guarantee, Violation, sessions
-from chaos.checkers.telling import Breach
-from chaos.recording import Operation, Outcome
+from chaos.checkers.support.messages import Breach
+from chaos.model.recording import Operation, Outcome
 
 
 class Pasts:

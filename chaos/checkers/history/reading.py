@@ -17,8 +17,8 @@ import msgspec
 from chaos.checkers.history.entries import Entry, entries
 from chaos.checkers.history.instants import Clock, instant
 from chaos.errors import RecordingError
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Operation, Outcome
 
 OPERATIONS_MAX: Final = 200_000
 

@@ -10,7 +10,7 @@ from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import quoted, shown_in, written_in
 from chaos.checkers.missed import acknowledged
 from chaos.checkers.staleness import ReadCheck, read_checks
-from chaos.checkers.telling import Breach
+from chaos.checkers.support.messages import Breach
 
 SETTLED_S: Final = 1.0
 """So long after the last write to a key, what a read misses is taken for lost."""

@@ -11,7 +11,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from chaos.judgement import CapDot, Table
+from chaos.model.findings import CapDot, Table
 from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet
 from chaos.report.words import clean, counted, number
 

@@ -6,8 +6,8 @@ from typing import Final
 
 from matplotlib.axes import Axes
 
-from chaos.judgement import Table
-from chaos.recording import Sample, Trial
+from chaos.model.findings import Table
+from chaos.model.recording import Sample, Trial
 from chaos.report.style import (
     LOST,
     MUTED,

@@ -12,8 +12,9 @@ from itertools import pairwise
 from matplotlib.axes import Axes
 from matplotlib.patches import FancyBboxPatch, Rectangle
 
-from chaos.judgement import Lanes
-from chaos.recording import Action, Operation, Outcome, Trial
+from chaos.model.findings import Lanes
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.model.values import named
 from chaos.report.style import (
     INK,
     LINE,
@@ -29,7 +30,6 @@ from chaos.report.style import (
 )
 from chaos.report.times import fault_spans
 from chaos.report.words import clean, short
-from chaos.values import named
 
 _OPERATIONS_MAX = 60
 _LEFT_IN = 1.1

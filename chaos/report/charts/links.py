@@ -7,8 +7,8 @@ from itertools import pairwise
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
-from chaos.links import PAST, Carries, CutKind, Way, unanswered
-from chaos.recording import Fault, Trial
+from chaos.model.links import PAST, Carries, CutKind, Way, unanswered
+from chaos.model.recording import Fault, Trial
 from chaos.report.style import (
     FAIL,
     FAULT_COLOURS,

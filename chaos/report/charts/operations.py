@@ -8,7 +8,7 @@ from matplotlib.axes import Axes
 from matplotlib.colors import ListedColormap
 from matplotlib.ticker import FuncFormatter
 
-from chaos.recording import Operation, Outcome, Trial
+from chaos.model.recording import Operation, Outcome, Trial
 from chaos.report.charts.shading import shade
 from chaos.report.notes import Notes
 from chaos.report.style import (

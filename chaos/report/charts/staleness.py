@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, NullLocator
 
-from chaos.judgement import StalenessCurve, StalenessPoint, Table
+from chaos.model.findings import StalenessCurve, StalenessPoint, Table
 from chaos.report.style import (
     MUTED,
     Chart,

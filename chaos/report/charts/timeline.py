@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
-from chaos.recording import Operation, Outcome, Sample, Trial
+from chaos.model.recording import Operation, Outcome, Sample, Trial
 from chaos.report.charts.shading import lanes_row, shade
 from chaos.report.notes import Notes
 from chaos.report.style import (

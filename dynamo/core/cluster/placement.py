@@ -11,9 +11,9 @@ The rule
    O and R of M (`core/joint_quorum.py`).
 2. Same epoch. Every request names the epoch that its coordinator knows. A replica that knows a
    later one, in which the sets of the partition changed, refuses. A replica that is behind learns
-   the epoch first, on its disk. A refused request asks all nodes anew (`node/placement/epochs.py`).
+   the epoch first, on its disk. A refused request asks all nodes anew (`node/peers/epochs.py`).
 3. Compare, then switch. M serves alone only after each of its nodes was compared with each of O,
-   both knowing of the move, and has what it lacked (`node/placement/copying.py`).
+   both knowing of the move, and has what it lacked (`node/sync/new_replicas.py`).
 
 Why no read misses an acknowledged write, if R + W > N
 ======================================================
@@ -25,7 +25,7 @@ Let a write be acknowledged at stage a, and a read begin afterwards and end at s
   refuses.
 * b is later, and O was dropped in between: before M was decided, every node of O knew of the move
   and refused writes at stage {O} from then on. So it had taken the write before. It lists its keys
-  for M only after all earlier commits (`node/placement/inventory.py`), so all of M have the write.
+  for M only after all earlier commits (`node/sync/partition_pages.py`), so all of M have the write.
 * a is later, and O was dropped in between: every node of O knew of the move before the read began,
   and refuses reads at stage {O}. So the read cannot end at b.
 """

@@ -1,15 +1,15 @@
 """GET and HEAD of an object: its value, or all siblings in the form that the client accepts."""
 
+from dynamo.api.large_reads import VALUE_BYTES, LargeReads
 from dynamo.core.ids import Key
 from dynamo.errors import BadRequest
-from dynamo.http.flow.large_reads import VALUE_BYTES, LargeReads
 from dynamo.http.negotiation import (
     NOT_MODIFIED,
     accepts_anything,
     byte_range,
     charset_admitted,
     form_for,
-    guards_read,
+    has_read_conditions,
     unmet,
 )
 from dynamo.http.parameters import Parameters
@@ -37,7 +37,7 @@ from dynamo.http.resources.object_view import (
 )
 from dynamo.http.routes import Target
 from dynamo.node.node import Node
-from dynamo.node.requests.reads import ReadReport
+from dynamo.node.requests.reads.read import ReadReport
 from dynamo.node.requests.tracing import Trace
 
 _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
@@ -103,7 +103,7 @@ class ObjectReads:
         charset = headers.get("Accept-Charset")
         if form is None or not charset_admitted(charset, value.content_type):
             return NOT_ACCEPTABLE
-        if guards_read(headers) and (refusal := self._unmet_read(request, view, vary)):
+        if has_read_conditions(headers) and (refusal := self._unmet_read(request, view, vary)):
             return refusal
         part = byte_range(headers.get("Range"), len(value.body))
         if part is None or "If-Range" in headers:
@@ -135,7 +135,7 @@ class ObjectReads:
 
 def _takes_any_value(headers: Headers) -> bool:
     """Whether a read is answered with the whole value, whatever that is."""
-    return accepts_anything(headers) and not guards_read(headers) and "Range" not in headers
+    return accepts_anything(headers) and not has_read_conditions(headers) and "Range" not in headers
 
 
 def _deleted(view: ObjectView) -> Reply:

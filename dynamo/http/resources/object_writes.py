@@ -5,12 +5,12 @@ import asyncio
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.large_reads import VALUE_BYTES, LargeReads
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import Key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.flow.large_reads import VALUE_BYTES, LargeReads
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
 from dynamo.http.render import DRAWN_BITS, drawn, location
@@ -43,7 +43,7 @@ from dynamo.http.value_headers import (
     value_bytes,
 )
 from dynamo.node.node import Node
-from dynamo.node.requests.reads import ReadReport
+from dynamo.node.requests.reads.read import ReadReport
 from dynamo.node.requests.tracing import Trace
 
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")

@@ -11,10 +11,10 @@ has answered or failed, or when the request's time runs out.
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from dynamo.api.large_reads import LargeReads
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.flow.large_reads import LargeReads
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
 from dynamo.http.reply import Reply, at_once, receipt_line, text
 from dynamo.http.request import Request

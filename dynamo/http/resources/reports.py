@@ -25,7 +25,7 @@ from dynamo.http.reply import JSON, VARY, Reply, unknown_type
 from dynamo.http.request import Request
 from dynamo.http.routes import Target
 from dynamo.node.node import Node
-from dynamo.node.reports.inquiry import encode_report
+from dynamo.node.reports.report_requests import encode_report
 from dynamo.node.reports.shared import Shared
 
 FRESH_S: Final = {

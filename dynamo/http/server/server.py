@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
+from dynamo.api.listener import Listener
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import StartupError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
-from dynamo.http.server.listener import Listener
 from dynamo.http.server.shedding import Shedding
 from dynamo.node.node import Node
 from dynamo.open_files import CLIENTS_MOST, Share

@@ -27,7 +27,7 @@ from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.calls import Respond
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Handlers, Part
@@ -52,7 +52,7 @@ class BucketTypes(Part):
         self,
         view: ClusterView,
         publisher: Publisher,
-        memory: FactMemory,
+        memory: FactStore,
         gossip: Gossip,
         peers: Peers,
         tasks: Tasks,

@@ -18,14 +18,14 @@ from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.rpc.peers import Peers
 from dynamo.storage.disk.lineage import LineageStore
 
 CHECK_S = 0.5
 
 
-async def forget_originals(lineage: Lineage, store: LineageStore, memory: FactMemory) -> None:
+async def forget_originals(lineage: Lineage, store: LineageStore, memory: FactStore) -> None:
     """Remove the start numbers of the original's nodes from the disk of a detached copy.
 
     Raises:

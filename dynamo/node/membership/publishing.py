@@ -3,7 +3,7 @@
 from dynamo.core.cluster.facts import Fact
 from dynamo.errors import OutcomeUnknown, Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.joining import PUSH_PEERS_MAX
 
@@ -11,7 +11,7 @@ from dynamo.node.membership.joining import PUSH_PEERS_MAX
 class Publisher:
     """Publishes facts that clients and operators create."""
 
-    def __init__(self, view: ClusterView, memory: FactMemory, gossip: Gossip) -> None:
+    def __init__(self, view: ClusterView, memory: FactStore, gossip: Gossip) -> None:
         self._view = view
         self._memory = memory
         self._gossip = gossip

@@ -20,7 +20,7 @@ from dynamo.node.calls import Send, call, committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
-from dynamo.node.placement.inventory import root_of
+from dynamo.node.sync.partition_pages import root_of
 from dynamo.rpc.messages import Done, ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore

@@ -1,1 +1,1 @@
-"""Makes replicas equal again: hinted handoff, anti-entropy, scrubbing."""
+"""Repairs single copies: hinted handoff and scrubbing."""

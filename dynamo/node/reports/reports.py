@@ -34,12 +34,12 @@ from dynamo.core.reports.vitals import (
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.links import Links
-from dynamo.node.operations import Operations
 from dynamo.node.part import Handlers, Job, Part
-from dynamo.node.reports.inquiry import ANSWER_S_MAX, Inquiry
+from dynamo.node.peers.links import Links
 from dynamo.node.reports.journal import Journal
+from dynamo.node.reports.local import Operations
 from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
 from dynamo.node.reports.shared import Shared
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator

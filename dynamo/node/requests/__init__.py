@@ -1,1 +1,1 @@
-"""Reads and writes of clients: coordination, and the answers of replicas."""
+"""Coordinates the reads and writes of clients."""

@@ -1,6 +1,6 @@
 """Coordinates the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
 
-A read is coordinated by the node that receives it (`reads.py`), a write by a primary of its key
+A read is coordinated by the node that receives it (`reads/`), a write by a primary of its key
 (`writer.py`). Here requests begin and end, and are counted and timed.
 """
 
@@ -24,18 +24,18 @@ from dynamo.errors import (
 )
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
-from dynamo.node.placement.epochs import Epochs
-from dynamo.node.requests.client_write import ClientWrite, received
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.environment import Environment, catch_up
-from dynamo.node.requests.forwarding import Written
-from dynamo.node.requests.hedging.hedged_reads import HedgedRead, Hedging
-from dynamo.node.requests.notable import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
-from dynamo.node.requests.reads import CopyRemoved, Read, ReadReport
-from dynamo.node.requests.replica import Replica
+from dynamo.node.requests.reads.hedged_read import HedgedRead, Hedging
+from dynamo.node.requests.reads.read import CopyRemoved, Read, ReadReport
+from dynamo.node.requests.slow_requests import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.version_generator import VersionGenerator
-from dynamo.node.requests.whole_contexts import WholeContexts
-from dynamo.node.requests.writer import Writer
+from dynamo.node.requests.writes.client_write import ClientWrite, received
+from dynamo.node.requests.writes.forwarding import Written
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stats import Stats
 from dynamo.rpc.messages import ForwardPut, PutDone
 

@@ -10,7 +10,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import Send
-from dynamo.node.placement.epochs import Epochs
+from dynamo.node.peers.epochs import Epochs
 from dynamo.node.stats import Counters
 
 CATCH_UP_S = 0.5

@@ -169,7 +169,7 @@ class TombstoneAnswers(Part):
             return (
                 Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
             )
-        if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.speaks_of(key):
+        if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
             return Standing.HINT
         return Standing.SETTLED if self._watch.is_quiet(key, since) else Standing.SETTLING
 

@@ -160,7 +160,7 @@ class HintStore(HintReader):
         """Whether there is no hint, and none is on its way to the disk."""
         return not self._is_busy and not self.hints_held
 
-    def speaks_of(self, key: bytes) -> bool:
+    def has_hint(self, key: bytes) -> bool:
         """Whether there is a hint of a key for any node, or one is on its way to the disk.
 
         Raises:

@@ -14,16 +14,16 @@ from pathlib import Path
 from random import Random
 from typing import cast
 
-from chaos.clients import History, LabClient
+from chaos.access.clients import History, LabClient
+from chaos.access.observer import Place
 from chaos.errors import MeshError
-from chaos.lab import Lab
-from chaos.links import CutKind, Effect, Link, Way
-from chaos.modes import Mode
-from chaos.observer import Place
-from chaos.plan import ClientPlan, TrialPlan
-from chaos.recording import Edge, Placement, ReplicaState
-from chaos.sampling import Sampler
-from chaos.stage import Stage
+from chaos.model.links import CutKind, Effect, Link, Way
+from chaos.model.modes import Mode
+from chaos.model.recording import Edge, Placement, ReplicaState
+from chaos.trial.cluster import Lab
+from chaos.trial.plan import ClientPlan, TrialPlan
+from chaos.trial.sampling import Sampler
+from chaos.trial.stage import Stage
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.errors import Overloaded, StartupError

@@ -14,15 +14,15 @@ import pytest
 from click.testing import CliRunner, Result
 from rich.console import Console
 
-from chaos import batch
-from chaos.batch import Batch
 from chaos.cli import main
 from chaos.errors import ServerMissing
 from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS
-from chaos.judgement import Verdict
-from chaos.links import Link
-from chaos.recording import Run, save_run, save_trial
-from chaos.runner import Order
+from chaos.model.findings import Verdict
+from chaos.model.links import Link
+from chaos.model.recording import Run, save_run, save_trial
+from chaos.run import batch
+from chaos.run.batch import Batch
+from chaos.run.runner import Order
 from tests.unit.chaos.checkers.histories import Told
 from tests.unit.chaos.experiments.recordings import named
 

@@ -9,10 +9,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import unused_port
 
-from chaos.clients import NEVER_RETURNED, History, LabClient, Reply
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, Operation, Outcome
-from chaos.values import named
+from chaos.access.clients import NEVER_RETURNED, History, LabClient, Reply
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Operation, Outcome
+from chaos.model.values import named
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
 

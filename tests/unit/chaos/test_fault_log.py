@@ -1,7 +1,7 @@
 """The log of faults: what lasts, from when to when the cluster was broken, who reaches whom."""
 
-from chaos.fault_log import FaultLog
-from chaos.recording import Edge, Mark
+from chaos.model.recording import Edge, Mark
+from chaos.trial.fault_log import FaultLog
 
 
 def edge(at_s: float) -> Edge:

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.arrivals import LATE_S_MAX, OVERFULL
-from chaos.experiment import Experiment
-from chaos.judgement import (
+from chaos.experiments.experiment import Experiment
+from chaos.model.arrivals import LATE_S_MAX, OVERFULL
+from chaos.model.findings import (
     Availability,
     Figure,
     Findings,
@@ -16,10 +16,10 @@ from chaos.judgement import (
     Verdict,
     verdict_on,
 )
-from chaos.judging import AS_PREDICTED, SENT, TO_THE_END, TRIED, all_sent, judge, notes, spoiled
-from chaos.plan import TrialPlan
-from chaos.recording import LATE, Outcome, Recording, Trial
-from chaos.stage import Stage
+from chaos.model.recording import LATE, Outcome, Recording, Trial
+from chaos.run.judging import AS_PREDICTED, SENT, TO_THE_END, TRIED, all_sent, judge, notes, spoiled
+from chaos.trial.plan import TrialPlan
+from chaos.trial.stage import Stage
 from tests.unit.chaos.checkers.histories import LWW, Told, probe
 from tests.unit.chaos.experiments.recordings import named, recording
 

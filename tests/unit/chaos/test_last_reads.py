@@ -5,11 +5,11 @@ import itertools
 import pytest
 from aiohttp import web
 
-from chaos import last_reads
-from chaos.clients import History
-from chaos.last_reads import read_all
-from chaos.modes import Mode
-from chaos.recording import Outcome
+from chaos.access.clients import History
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome
+from chaos.trial import last_reads
+from chaos.trial.last_reads import read_all
 from tests.unit.chaos.little_store import little_store
 
 MODE = Mode(r=2, w=2, sloppy=False)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.errors import SettingError
-from chaos.links import (
+from chaos.model.links import (
     AddToxic,
     ChangeToxic,
     CutKind,

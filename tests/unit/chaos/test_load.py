@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.arrivals import OVERFULL, evenly, poisson
-from chaos.clients import History, LabClient
+from chaos.access.clients import History, LabClient
 from chaos.errors import LabError, SettingError
-from chaos.load import Load, Stream
-from chaos.modes import Mode
-from chaos.recording import Action, Outcome
+from chaos.model.arrivals import OVERFULL, evenly, poisson
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Outcome
+from chaos.trial.load import Load, Stream
 from chaos.workloads.workload import Workload
 
 MODE = Mode(r=2, w=2, sloppy=True)

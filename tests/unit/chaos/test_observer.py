@@ -9,10 +9,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from chaos.access.observer import Observer, Place
 from chaos.errors import ClusterError
-from chaos.observer import Observer, Place
-from chaos.recording import HeldValue, Placement, ReplicaState
-from chaos.values import Named, named
+from chaos.model.recording import HeldValue, Placement, ReplicaState
+from chaos.model.values import Named, named
 from dynamo.errors import DynamoError
 
 PLACE: Place = ("siblings", "b", "k")

@@ -5,9 +5,9 @@ from itertools import pairwise
 
 import pytest
 
-from chaos import ports
 from chaos.errors import MeshError
-from chaos.ports import free_base_port, free_ports, is_free
+from chaos.host import ports
+from chaos.host.ports import free_base_port, free_ports, is_free
 
 
 def test_free_ports_are_as_many_as_asked_for_and_none_is_to_be_avoided() -> None:

@@ -7,10 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from chaos import probes
-from chaos.errors import MeshError
-from chaos.links import LinkState
-from chaos.probes import (
+from chaos.access import probes
+from chaos.access.probes import (
     ANSWER_S_MAX,
     FRAME,
     PATIENT_S,
@@ -22,7 +20,9 @@ from chaos.probes import (
     Seen,
     prove,
 )
-from chaos.recording import Probe
+from chaos.errors import MeshError
+from chaos.model.links import LinkState
+from chaos.model.recording import Probe
 from chaos.toxiproxy.api import Api
 from dynamo.core.ids import Address
 

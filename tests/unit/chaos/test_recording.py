@@ -4,8 +4,8 @@ from pathlib import Path
 import pytest
 
 from chaos.errors import RecordingError
-from chaos.modes import Conflicts, Mode
-from chaos.recording import (
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import (
     Action,
     Edge,
     Fault,

@@ -9,14 +9,15 @@ from typing import cast
 
 import pytest
 
-from chaos import runner, waiting
 from chaos.errors import ClusterError, RecordingError
 from chaos.experiments.baseline import Baseline
-from chaos.lab import Wiring
-from chaos.recording import Placement, Probe, Trial, load, read_run
-from chaos.runner import Order, _beside, _died, _last_look, _performed, _problems
-from chaos.stage import Stage
+from chaos.host import waiting
+from chaos.model.recording import Placement, Probe, Trial, load, read_run
+from chaos.run import runner
+from chaos.run.runner import Order, _beside, _died, _last_look, _performed, _problems
 from chaos.toxiproxy.api import Api
+from chaos.trial.cluster import Wiring
+from chaos.trial.stage import Stage
 from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
 
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from chaos import sampling
-from chaos.sampling import KEPT, Sampler
-from chaos.waiting import until
+from chaos.host.waiting import until
+from chaos.trial import sampling
+from chaos.trial.sampling import KEPT, Sampler
 from tests.unit.chaos.stand_ins import NAMES, Cluster
 
 PLACE = ("siblings", "b", "k")

@@ -7,16 +7,16 @@ from random import Random
 
 import pytest
 
-from chaos import stage as stage_module
-from chaos import waiting
-from chaos.clients import LabClient
+from chaos.access.clients import LabClient
 from chaos.errors import ClusterError, NodeLost
-from chaos.faults import Cut, Killed, Paused, Scheduled
-from chaos.links import CutKind, Link, Stream, latency, one_way, replies_only, split
-from chaos.playing import play
-from chaos.recording import Edge, Fault
-from chaos.sampling import WATCHED_MAX
-from chaos.stage import Stage, Traffic
+from chaos.host import waiting
+from chaos.model.faults import Cut, Killed, Paused, Scheduled
+from chaos.model.links import CutKind, Link, Stream, latency, one_way, replies_only, split
+from chaos.model.recording import Edge, Fault
+from chaos.trial import stage as stage_module
+from chaos.trial.playing import play
+from chaos.trial.sampling import WATCHED_MAX
+from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.workload import Workload
 from tests.unit.chaos.stand_ins import MODE, NAMES, Cluster
 

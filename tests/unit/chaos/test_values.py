@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.values import SEPARATOR, Named, named, text_of
+from chaos.model.values import SEPARATOR, Named, named, text_of
 
 LONG = Named(key="k1", client="a1", number=7, filler_bytes=40_000)
 OTHER = Named(key="k1", client="a1", number=8, filler_bytes=40_000)

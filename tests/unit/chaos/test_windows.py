@@ -5,8 +5,8 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.recording import Edge, Fault, Mark, Trial
-from chaos.windows import Window, broken, noticed, quiet, unnoticed
+from chaos.model.recording import Edge, Fault, Mark, Trial
+from chaos.model.windows import Window, broken, noticed, quiet, unnoticed
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 

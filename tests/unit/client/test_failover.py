@@ -10,7 +10,7 @@ from dynamo.client.errors import Lost, Unavailable, Unreachable
 from dynamo.client.failover import Failover
 from dynamo.client.requests import Attempt, Request
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
-from tests.simulation.loop import VirtualLoop, simulate
+from tests.simulation.support.loop import VirtualLoop, simulate
 
 READ = Request(method="GET", path="/")
 WRITE = Request(method="PUT", path="/")

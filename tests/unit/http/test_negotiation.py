@@ -10,8 +10,8 @@ from dynamo.http.negotiation import (
     byte_range,
     charset_admitted,
     choose,
-    guards_read,
     guards_write,
+    has_read_conditions,
     seconds_of,
     takes_gzip,
     takes_nothing,
@@ -166,7 +166,7 @@ def test_conditions_on_what_is_there(headers, read, write):
     given_headers = CIMultiDict(headers)
     assert unmet(given_headers, THERE, now_ms=NOW_MS, reading=True) == read
     assert unmet(given_headers, THERE, now_ms=NOW_MS, reading=False) == write
-    assert guards_read(given_headers) or read is None
+    assert has_read_conditions(given_headers) or read is None
     assert guards_write(given_headers) or write is None
 
 

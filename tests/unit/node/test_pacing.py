@@ -21,7 +21,7 @@ from dynamo.node.pacing import (
     Allowance,
     Pacer,
 )
-from tests.simulation.loop import VirtualLoop, simulate
+from tests.simulation.support.loop import VirtualLoop, simulate
 
 
 def _pacer(loop: asyncio.AbstractEventLoop, p99_s_max: float = 0.1) -> Pacer:

@@ -1,7 +1,7 @@
 """Histories made by hand, a line for each operation."""
 
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Operation, Outcome
 
 SIBLINGS = Mode(r=2, w=2, sloppy=False)
 LWW = Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)

@@ -14,8 +14,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TypedDict, Unpack
 
-from chaos.modes import Conflicts, Mode
-from chaos.recording import (
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import (
     Action,
     Edge,
     Fault,
@@ -30,7 +30,7 @@ from chaos.recording import (
     Trial,
     TrialHead,
 )
-from chaos.values import Named
+from chaos.model.values import Named
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 PRIMARIES = NODES[:3]

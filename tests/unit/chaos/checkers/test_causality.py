@@ -1,7 +1,7 @@
 """The order of writes, from contexts alone: what is certain in it and what is only possible."""
 
 from chaos.checkers.causality import Causality
-from chaos.recording import Operation
+from chaos.model.recording import Operation
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

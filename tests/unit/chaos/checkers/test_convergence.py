@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.checkers import convergence
-from chaos.judgement import RuleOutcome, Verdict
-from chaos.recording import Trial
+from chaos.model.findings import RuleOutcome, Verdict
+from chaos.model.recording import Trial
 from tests.unit.chaos.checkers.histories import Told, marks
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers import hints
-from chaos.judgement import Verdict
+from chaos.model.findings import Verdict
 from tests.unit.chaos.checkers.histories import HINTS, Told
 
 

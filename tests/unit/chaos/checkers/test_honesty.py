@@ -1,7 +1,7 @@
 """What failed for certain is never seen again, by anybody, anywhere."""
 
 from chaos.checkers import honesty
-from chaos.judgement import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from chaos.checkers import last_reads
-from chaos.judgement import Verdict
-from chaos.recording import Outcome
+from chaos.model.findings import Verdict
+from chaos.model.recording import Outcome
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, stamped
 
 

@@ -2,7 +2,7 @@
 
 from chaos.checkers import last_write_wins
 from chaos.checkers.last_write_wins import lost_updates
-from chaos.judgement import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict
 from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, SIBLINGS, Told, stamped
 
 

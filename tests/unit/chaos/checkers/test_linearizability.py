@@ -15,8 +15,8 @@ from chaos.checkers.linearizability import (
     check,
     check_each,
 )
-from chaos.recording import Action, Operation, Outcome
-from chaos.values import Named
+from chaos.model.recording import Action, Operation, Outcome
+from chaos.model.values import Named
 from tests.unit.chaos.checkers.by_hand import ByHand
 
 INFO, FAIL = Outcome.INFO, Outcome.FAIL

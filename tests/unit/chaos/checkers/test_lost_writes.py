@@ -4,7 +4,7 @@ import pytest
 
 from chaos.checkers import lost_writes
 from chaos.errors import RecordingError
-from chaos.judgement import Verdict
+from chaos.model.findings import Verdict
 from tests.unit.chaos.checkers.histories import FAIL, INFO, LWW, OK, PRIMARIES, Told
 
 

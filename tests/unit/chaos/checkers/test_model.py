@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from chaos.checkers import lost_writes, resurrection, sibling_sets
 from chaos.checkers.rules import standard
-from chaos.judgement import Verdict
-from chaos.recording import Action, Operation, Outcome, Trial
-from chaos.values import Named
+from chaos.model.findings import Verdict
+from chaos.model.recording import Action, Operation, Outcome, Trial
+from chaos.model.values import Named
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, How, Told
 
 Writes = frozenset[int]

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from chaos.checkers import overlap
 from chaos.checkers.rules import standard
-from chaos.judgement import Verdict
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Sample
+from chaos.model.findings import Verdict
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Sample
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault
 
 

@@ -2,8 +2,8 @@
 
 from chaos.checkers import hints, last_write_wins, lost_writes
 from chaos.checkers.rules import standard
-from chaos.judgement import Verdict, overall
-from chaos.recording import Sample
+from chaos.model.findings import Verdict, overall
+from chaos.model.recording import Sample
 from tests.unit.chaos.checkers.histories import LWW, Told, fault, sample, stamped
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.checkers.sessions import Guarantee, sessions
-from chaos.modes import Mode
-from chaos.recording import Outcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
 OWN, SEEN = Guarantee.READ_YOUR_WRITES, Guarantee.MONOTONIC_READS

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers import sibling_sets
-from chaos.judgement import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict
 from tests.unit.chaos.checkers.histories import FAIL, INFO, Told
 
 

@@ -15,7 +15,7 @@ from chaos.checkers.staleness import (
     staleness,
     within,
 )
-from chaos.recording import Outcome
+from chaos.model.recording import Outcome
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
 INFO = Outcome.INFO

@@ -3,9 +3,9 @@
 import pytest
 
 from chaos.checkers import witness
-from chaos.judgement import RuleOutcome, Verdict
-from chaos.links import Carries, Link, Way
-from chaos.recording import Sample
+from chaos.model.findings import RuleOutcome, Verdict
+from chaos.model.links import Carries, Link, Way
+from chaos.model.recording import Sample
 from tests.unit.chaos.checkers.histories import (
     INFO,
     LWW,

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from chaos.judgement import Findings, RuleOutcome
-from chaos.recording import Sample
+from chaos.model.findings import Findings, RuleOutcome
+from chaos.model.recording import Sample
 from tests.unit.chaos.checkers.histories import sample
 
 

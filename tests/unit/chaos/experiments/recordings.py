@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from chaos.links import split
-from chaos.modes import Mode
-from chaos.recording import Action, Operation, Outcome, Placement, Recording, Run, Trial
+from chaos.model.links import split
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Outcome, Placement, Recording, Run, Trial
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 
 

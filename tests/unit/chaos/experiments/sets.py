@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from chaos.modes import Mode
-from chaos.recording import (
+from chaos.model.modes import Mode
+from chaos.model.recording import (
     Action,
     Fault,
     HeldValue,
@@ -17,7 +17,7 @@ from chaos.recording import (
     Sample,
     Trial,
 )
-from chaos.values import Named
+from chaos.model.values import Named
 from chaos.workloads.elements import payload
 from tests.unit.chaos.checkers.histories import NODES, PRIMARIES, Told, fault, placed, text_of
 

@@ -1,7 +1,7 @@
 """What became of additions, and who is to blame for those that are gone."""
 
 from chaos.experiments.additions import Additions, additions, left
-from chaos.modes import Conflicts, Mode
+from chaos.model.modes import Conflicts, Mode
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
 SIBLINGS = Kept(Mode(r=2, w=2, sloppy=True))

@@ -3,9 +3,9 @@
 import msgspec
 
 from chaos.experiments.baseline import DIRECT, MESH, Baseline
-from chaos.judgement import Findings, Verdict
-from chaos.judging import AS_PREDICTED, judge
-from chaos.recording import Outcome, Recording, Trial
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Outcome, Recording, Trial
+from chaos.run.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import Told, probe
 from tests.unit.chaos.experiments.recordings import recording
 

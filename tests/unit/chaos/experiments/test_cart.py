@@ -2,8 +2,8 @@
 
 from chaos.experiments.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
 from chaos.experiments.cart_returns import Return, returns
-from chaos.judgement import Findings, Verdict
-from chaos.recording import Outcome
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Outcome
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 import pytest
 
 from chaos.errors import SettingError
-from chaos.experiment import Experiment
 from chaos.experiments.catalogue import ALL_CUTS, EXPERIMENTS, SETS, named
-from chaos.links import CutKind
-from chaos.plan import TrialPlan
+from chaos.experiments.experiment import Experiment
+from chaos.model.links import CutKind
+from chaos.trial.plan import TrialPlan
 from dynamo.core.ids import is_node_id
 
 each = pytest.mark.parametrize("experiment", EXPERIMENTS, ids=lambda one: one.name)

@@ -14,10 +14,10 @@ from chaos.experiments.costs import (
     tables,
 )
 from chaos.experiments.matrix import HARDSHIPS, MODES, Matrix
-from chaos.judgement import Verdict
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, HeldValue, Operation, Outcome, Trial
-from chaos.values import Named
+from chaos.model.findings import Verdict
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, HeldValue, Operation, Outcome, Trial
+from chaos.model.values import Named
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 

@@ -5,10 +5,10 @@ import pytest
 
 from chaos.experiments.deletes import ONE, SLOPPY, STRICT, Deletes
 from chaos.experiments.tombstones import BURIED, FORGETS, MISSING, NEVER_SHOWN, SHOWN, WAITS
-from chaos.judgement import Findings, Verdict
-from chaos.modes import Mode
-from chaos.recording import Operation
-from chaos.workloads.doomed import LOOK
+from chaos.model.findings import Findings, Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Operation
+from chaos.workloads.scripted_deletes import LOOK
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording

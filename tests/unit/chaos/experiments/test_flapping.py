@@ -6,9 +6,9 @@ import pytest
 
 from chaos.experiments.flapping import AFTERWARDS, CALM, MODES, Flapping
 from chaos.experiments.half_split import SIDES
-from chaos.judgement import Findings, Verdict
-from chaos.judging import AS_PREDICTED, judge
-from chaos.recording import Outcome, Recording
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Outcome, Recording
+from chaos.run.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording

@@ -9,8 +9,8 @@ from chaos.experiments.frozen_node import (
     is_read_without,
     is_written_without,
 )
-from chaos.judgement import Findings, Verdict
-from chaos.modes import Mode
+from chaos.model.findings import Findings, Verdict
+from chaos.model.modes import Mode
 from tests.unit.chaos.checkers.histories import INFO, PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -3,10 +3,10 @@
 import pytest
 
 from chaos.experiments.half_split import MODES, SIDES, HalfSplit
-from chaos.judgement import Verdict
-from chaos.judging import AS_PREDICTED, judge
-from chaos.modes import Mode
-from chaos.recording import Action
+from chaos.model.findings import Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action
+from chaos.run.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT, SLOPPY = MODES[:2]

@@ -1,8 +1,8 @@
 """What is concluded of a heal under load: whether clients were served, and recovery ended."""
 
 from chaos.experiments.heal_storm import DRAINED, SERVED, SIDES, SLOPPY, HealStorm
-from chaos.judgement import Findings, Verdict
-from chaos.recording import Outcome
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Outcome
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

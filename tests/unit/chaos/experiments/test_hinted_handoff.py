@@ -8,7 +8,7 @@ from chaos.experiments.hinted_handoff import (
     SURVIVE,
     HintedHandoff,
 )
-from chaos.judgement import Figure, Findings, Verdict
+from chaos.model.findings import Figure, Findings, Verdict
 from tests.unit.chaos.checkers.histories import HINTS, PRIMARIES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -3,9 +3,9 @@
 from chaos.checkers import overlap
 from chaos.experiments.half_split import MODES
 from chaos.experiments.isolate_one import SIDES, IsolateOne
-from chaos.judgement import Judgement, Verdict
-from chaos.judging import AS_PREDICTED, judge
-from chaos.recording import Action
+from chaos.model.findings import Judgement, Verdict
+from chaos.model.recording import Action
+from chaos.run.judging import AS_PREDICTED, judge
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT = MODES[0]

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from chaos.experiments.kill_storm import RECOVERS, RECOVERS_S_MAX, STRICT, KillStorm
-from chaos.judgement import Findings, Verdict
-from chaos.recording import Fault
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Fault
 from tests.unit.chaos.checkers.histories import FAIL, NODES, OK, Told, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -8,7 +8,7 @@ from chaos.experiments.lost_disk import (
     VALUE_BYTES,
     LostDisk,
 )
-from chaos.judgement import Findings, Verdict
+from chaos.model.findings import Findings, Verdict
 from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from chaos.arrivals import OVERFULL
 from chaos.experiments.measuring import (
     TAIL_S,
     asked_everywhere,
@@ -12,10 +11,11 @@ from chaos.experiments.measuring import (
     percent_ok,
     quantile_ms,
 )
-from chaos.judgement import Availability, RuleOutcome, Verdict
-from chaos.modes import Mode
+from chaos.model.arrivals import OVERFULL
+from chaos.model.findings import Availability, RuleOutcome, Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Outcome, Trial
 from chaos.predictions.availability import all_but
-from chaos.recording import Action, Outcome, Trial
 from tests.unit.chaos.checkers.histories import Told
 from tests.unit.chaos.experiments.recordings import Cut
 

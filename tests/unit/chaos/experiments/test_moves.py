@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.experiments.moves import all_answered, what_clients_saw
-from chaos.judgement import Verdict
-from chaos.modes import Mode
-from chaos.recording import Action, ReplicaState
+from chaos.model.findings import Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, ReplicaState
 from tests.unit.chaos.checkers.histories import marks
 from tests.unit.chaos.experiments.recordings import Cut
 

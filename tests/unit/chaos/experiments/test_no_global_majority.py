@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.experiments.no_global_majority import BRIDGE, RING, SHAPES, STEADY, NoGlobalMajority
-from chaos.judgement import Findings, Verdict
+from chaos.model.findings import Findings, Verdict
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording

@@ -8,8 +8,8 @@ from chaos.experiments.partitions import (
     stale_table,
     until_known,
 )
-from chaos.modes import Mode
-from chaos.recording import Action
+from chaos.model.modes import Mode
+from chaos.model.recording import Action
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked
 from tests.unit.chaos.experiments.recordings import Cut

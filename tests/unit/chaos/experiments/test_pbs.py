@@ -8,11 +8,11 @@ import pytest
 
 from chaos.experiments.delays import Delays
 from chaos.experiments.pbs import PREDICTED, READERS, TRACED, Pbs
-from chaos.judgement import Findings, RuleOutcome, Verdict
-from chaos.modes import Mode
-from chaos.plan import NODES
-from chaos.recording import Action, Operation, Outcome, Placement, Recording, Trial, TrialHead
-from chaos.workloads.looks import lag_note
+from chaos.model.findings import Findings, RuleOutcome, Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Outcome, Placement, Recording, Trial, TrialHead
+from chaos.trial.plan import NODES
+from chaos.workloads.timed_reads import lag_note
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.recordings import recording
 

@@ -14,8 +14,8 @@ from chaos.experiments.quorum_is_not_atomic import (
     QUORUM,
     QuorumIsNotAtomic,
 )
-from chaos.judgement import Findings, RuleOutcome, Verdict
-from chaos.recording import Operation
+from chaos.model.findings import Findings, RuleOutcome, Verdict
+from chaos.model.recording import Operation
 from tests.unit.chaos.checkers.histories import Told, fault
 from tests.unit.chaos.experiments.recordings import recording
 

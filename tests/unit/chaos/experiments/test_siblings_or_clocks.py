@@ -1,8 +1,8 @@
 """E6's conclusion: siblings may lose nothing, and the last write has to lose something."""
 
 from chaos.experiments.siblings_or_clocks import KEPT, LOST, VARIANTS, SiblingsOrClocks, Variant
-from chaos.judgement import Findings, Verdict
-from chaos.modes import Conflicts
+from chaos.model.findings import Findings, Verdict
+from chaos.model.modes import Conflicts
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets

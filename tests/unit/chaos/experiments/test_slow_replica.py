@@ -3,8 +3,8 @@
 from itertools import product
 
 from chaos.experiments.slow_replica import ALIVE, ALL, GOES_ON, ONE, TWO, WAITS, SlowReplica
-from chaos.judgement import Findings, Verdict
-from chaos.recording import Action, Placement
+from chaos.model.findings import Findings, Verdict
+from chaos.model.recording import Action, Placement
 from tests.unit.chaos.checkers.histories import PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

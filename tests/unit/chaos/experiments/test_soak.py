@@ -5,10 +5,10 @@ import pytest
 from chaos.experiments.catalogue import named
 from chaos.experiments.soak import RECOVERED, Soak, recovered
 from chaos.experiments.swarm import ROUND_S
-from chaos.faults import Cut
-from chaos.judgement import Verdict
-from chaos.links import CutKind
-from chaos.recording import Outcome, Trial
+from chaos.model.faults import Cut
+from chaos.model.findings import Verdict
+from chaos.model.links import CutKind
+from chaos.model.recording import Outcome, Trial
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
 

@@ -12,10 +12,10 @@ from chaos.experiments.swarm import (
     Round,
     draw,
 )
-from chaos.faults import ClockOff, Cut, Disturbed, Killed, Paused, Scheduled
-from chaos.links import CutKind, Link, cut
-from chaos.modes import Conflicts
-from chaos.plan import NODES
+from chaos.model.faults import ClockOff, Cut, Disturbed, Killed, Paused, Scheduled
+from chaos.model.links import CutKind, Link, cut
+from chaos.model.modes import Conflicts
+from chaos.trial.plan import NODES
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 

@@ -6,7 +6,7 @@ from random import Random
 import msgspec
 import pytest
 
-from chaos.clients import NEVER_RETURNED
+from chaos.access.clients import NEVER_RETURNED
 from chaos.experiments.torn_streams import (
     AFTERWARDS,
     BEFORE,
@@ -19,9 +19,9 @@ from chaos.experiments.torn_streams import (
     kind_of,
     turns,
 )
-from chaos.judgement import Findings, Verdict
-from chaos.links import Link
-from chaos.recording import Operation, Outcome
+from chaos.model.findings import Findings, Verdict
+from chaos.model.links import Link
+from chaos.model.recording import Operation, Outcome
 from tests.unit.chaos.checkers.histories import FAIL, INFO, NODES, OK, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -12,7 +12,7 @@ from chaos.experiments.wrong_clock import (
     TRUSTED,
     WrongClock,
 )
-from chaos.judgement import Findings, Verdict
+from chaos.model.findings import Findings, Verdict
 from tests.unit.chaos.checkers.histories import fault, marks, sample
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import recording

@@ -8,7 +8,7 @@ from chaos.checkers import linearizability
 from chaos.checkers.history import orders
 from chaos.checkers.history.judging import LEVELS, Judged, Rule, decide, judge
 from chaos.checkers.history.reading import read_history
-from chaos.judgement import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict
 
 PASS, FAIL, OPEN = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
 

@@ -8,7 +8,7 @@ import pytest
 from chaos.checkers.history import entries, reading
 from chaos.checkers.history.reading import read_history
 from chaos.errors import RecordingError
-from chaos.recording import Operation, Outcome
+from chaos.model.recording import Operation, Outcome
 
 WRITE = {
     "client": "a",

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from chaos.checkers.history.judging import LEVELS, Rule, judge
 from chaos.checkers.history.reading import read_history
-from chaos.judgement import Verdict
+from chaos.model.findings import Verdict
 from tests.unit.chaos.history.stores import Lagging, Line, Register, Siblings, Step, log, steps
 
 

@@ -2,8 +2,9 @@
 
 import pytest
 
-from chaos.links import CutKind, Way, one_way, replies_only, requests_only
-from chaos.modes import Mode
+from chaos.model.links import CutKind, Way, one_way, replies_only, requests_only
+from chaos.model.modes import Mode
+from chaos.model.recording import Placement
 from chaos.predictions.availability import (
     READ,
     WRITE,
@@ -18,7 +19,6 @@ from chaos.predictions.availability import (
     within,
     without,
 )
-from chaos.recording import Placement
 from tests.unit.chaos.checkers.by_hand import ByHand
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
 

@@ -3,7 +3,7 @@
 import random
 from collections.abc import Sequence
 
-from chaos.judgement import (
+from chaos.model.findings import (
     Availability,
     CapDot,
     Figure,
@@ -16,8 +16,8 @@ from chaos.judgement import (
     Table,
     Verdict,
 )
-from chaos.modes import Conflicts, Mode
-from chaos.recording import (
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import (
     Action,
     Edge,
     Fault,
@@ -31,8 +31,8 @@ from chaos.recording import (
     Trial,
     TrialHead,
 )
+from chaos.model.values import Named
 from chaos.report.notes import Notes
-from chaos.values import Named
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIDES = {"A": ("n1", "n2"), "B": ("n3", "n4", "n5")}

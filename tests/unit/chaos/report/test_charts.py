@@ -10,8 +10,8 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.judgement import CapDot, Lanes, StalenessPoint
-from chaos.recording import Edge, Fault, Mark, Operation, Outcome, Trial
+from chaos.model.findings import CapDot, Lanes, StalenessPoint
+from chaos.model.recording import Edge, Fault, Mark, Operation, Outcome, Trial
 from chaos.report.charts.availability import availability
 from chaos.report.charts.cap_map import cap_map
 from chaos.report.charts.convergence import convergence

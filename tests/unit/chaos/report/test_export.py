@@ -5,7 +5,7 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 
-from chaos.judgement import Availability, Figure, Findings, Judgement, RuleOutcome, Verdict
+from chaos.model.findings import Availability, Figure, Findings, Judgement, RuleOutcome, Verdict
 from chaos.report.export import junit_of, summary_of
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from chaos.errors import RecordingError
-from chaos.judgement import Findings, Judgement, RuleOutcome, Verdict
-from chaos.recording import Operation, Recording, Trial, TrialHead
+from chaos.model.findings import Findings, Judgement, RuleOutcome, Verdict
+from chaos.model.recording import Operation, Recording, Trial, TrialHead
 from chaos.report.build import build
 from chaos.report.gallery import gallery_of
 from chaos.report.notes import Notes

@@ -5,8 +5,8 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.recording import Action, HeldValue, Operation, Outcome, ReplicaState
-from chaos.values import Named
+from chaos.model.recording import Action, HeldValue, Operation, Outcome, ReplicaState
+from chaos.model.values import Named
 from chaos.workloads.elements import (
     Loss,
     cart_outcome,

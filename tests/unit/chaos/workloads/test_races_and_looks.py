@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from chaos.clients import History, LabClient
+from chaos.access.clients import History, LabClient
 from chaos.errors import SettingError
-from chaos.modes import Mode
-from chaos.recording import Action, Operation, Placement
-from chaos.workloads.looks import Looks, lag_note
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Operation, Placement
 from chaos.workloads.races import READS_AFTER, Races
+from chaos.workloads.timed_reads import Looks, lag_note
 from chaos.workloads.traced import Traced, took_s
 from chaos.workloads.workload import PRELOAD
 from tests.unit.chaos.little_store import little_store

@@ -7,13 +7,13 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.clients import History, LabClient
+from chaos.access.clients import History, LabClient
 from chaos.errors import ClusterError
-from chaos.modes import Mode
-from chaos.recording import Action
-from chaos.values import named
+from chaos.model.modes import Mode
+from chaos.model.recording import Action
+from chaos.model.values import named
 from chaos.workloads.archive import Archive
-from chaos.workloads.doomed import LOOK, Doomed, Fate
+from chaos.workloads.scripted_deletes import LOOK, Doomed, Fate
 from tests.unit.chaos.little_store import LittleStore, little_store
 
 MODE = Mode(r=2, w=2, sloppy=False)

@@ -3,8 +3,8 @@
 import itertools
 from random import Random
 
-from chaos.clients import History, LabClient
-from chaos.modes import Mode
+from chaos.access.clients import History, LabClient
+from chaos.model.modes import Mode
 from chaos.workloads.elements import elements, set_outcome
 from chaos.workloads.turns import Turns
 from tests.unit.chaos.little_store import little_store

@@ -9,11 +9,11 @@ from random import Random
 import pytest
 from aiohttp import web
 
+from chaos.access.clients import History, LabClient
 from chaos.checkers import honesty, integrity, lost_writes, resurrection, sibling_sets
-from chaos.clients import History, LabClient
-from chaos.judgement import Verdict
-from chaos.modes import Mode
-from chaos.recording import Action, Outcome, Trial, TrialHead
+from chaos.model.findings import Verdict
+from chaos.model.modes import Mode
+from chaos.model.recording import Action, Outcome, Trial, TrialHead
 from chaos.workloads.blind import Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims

@@ -8,10 +8,10 @@ from random import Random
 import pytest
 from aiohttp import web
 
-from chaos.clients import History, LabClient
+from chaos.access.clients import History, LabClient
 from chaos.errors import ClusterError
-from chaos.modes import Conflicts, Mode
-from chaos.recording import Action, Operation, Outcome
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Operation, Outcome
 from chaos.workloads.blind import UNSETTLED_MAX, Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.cart import ITEMS_MAX, Cart

@@ -15,7 +15,7 @@ from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.coverage import listing as listings
 from dynamo.node.coverage.listing import LOOK_AHEAD, Listing
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.requests.replica import Replica
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import ListKeys
 from dynamo.storage.hints.hints import HintStore

@@ -9,7 +9,7 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.fact_memory import FactMemory
+from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.publishing import Publisher
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
@@ -36,7 +36,7 @@ class Publishing:
         self.engine = MemoryEngine(Disk())
         self.pushes = Pushes()
         self.publisher = Publisher(
-            self.view, FactMemory(self.engine, self.view.facts), cast("Gossip", self.pushes)
+            self.view, FactStore(self.engine, self.view.facts), cast("Gossip", self.pushes)
         )
 
     async def publish(self, r: int) -> None:

@@ -11,7 +11,7 @@ from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.errors import BadRequest, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
-from dynamo.node.requests.replica import Replica
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.failures import to_failed

@@ -21,8 +21,8 @@ from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of
 from dynamo.storage.trees import Trees
-from tests.simulation.loop import simulate
-from tests.simulation.world import until
+from tests.simulation.support.loop import simulate
+from tests.simulation.support.world import until
 from tests.unit.storage.samples import A, Told, blind, key, state
 
 PARTITIONS = 4

@@ -5,7 +5,7 @@ import pytest
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.reports.traffic_log import TrafficLog
-from dynamo.node.requests.notable import notable
+from dynamo.node.requests.slow_requests import notable
 
 
 @pytest.mark.parametrize(

@@ -9,12 +9,12 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
-from dynamo.node.requests.batches.answers import KEYS_MAX, BatchAnswers
-from dynamo.node.requests.batches.puts import PutBatches
-from dynamo.node.requests.replica import Replica
+from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages import Done, PutsFailed, ReplicaGets, ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages import KEYS_MAX, Done, PutsFailed, ReplicaGets, ReplicaPut, ReplicaPuts
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask

@@ -4,7 +4,7 @@ import itertools
 
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY, Context, Siblings
-from dynamo.node.requests.detached_actors import DetachedActors
+from dynamo.node.requests.writes.detached_actors import DetachedActors
 
 
 class _Detached:

@@ -11,9 +11,9 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
-from dynamo.node.requests.hedging.hedged_reads import Hedging
-from dynamo.node.requests.hedging.latencies import SAMPLES, Latencies
-from dynamo.node.requests.reads import Read
+from dynamo.node.requests.reads.hedged_read import Hedging
+from dynamo.node.requests.reads.latencies import SAMPLES, Latencies
+from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages import MISSING, CopiesHeld, Held, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 

@@ -11,7 +11,7 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, PeerLost
-from dynamo.node.requests.reads import CopyRemoved, Read
+from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import MISSING, Done, Held, ReplicaGet, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route

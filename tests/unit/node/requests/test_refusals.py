@@ -8,8 +8,8 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PlacementAhead, PlacementPassed
-from dynamo.node.requests.reads import Read
-from dynamo.node.requests.writes import Write
+from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import MISSING, Done, Held, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route

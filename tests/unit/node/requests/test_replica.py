@@ -10,7 +10,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError, Corrupted, StorageError
-from dynamo.node.requests.replica import Replica
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages import Done, KeysPage, ListKeys, ReplicaGet, ReplicaPut, Reply
 from dynamo.storage.engine import Table

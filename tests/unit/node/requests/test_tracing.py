@@ -12,9 +12,9 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Account, Outcome, ReplicaAnswer, version_tag
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
-from dynamo.node.requests.reads import Read
+from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes import Write
+from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import MISSING, Done, Held
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route

@@ -11,8 +11,8 @@ from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, HintsFull, StorageError
-from dynamo.node.requests.client_write import ClientWrite
-from dynamo.node.requests.version_generator import (
+from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.writes.version_generator import (
     OBJECT_BYTES_LARGE,
     SIBLINGS_MANY,
     VersionGenerator,

@@ -12,7 +12,7 @@ from dynamo.core.codec import clock_of, encode_context, encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, Heads, Siblings
 from dynamo.errors import PeerLost
-from dynamo.node.requests.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.rpc.messages import Held
 from tests.unit.core.model_causality import NOTHING_SHOWN, Event, Message, Replica, Shown, World
 

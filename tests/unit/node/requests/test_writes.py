@@ -18,7 +18,7 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes import CheckRoom, Write
+from dynamo.node.requests.writes.write import CheckRoom, Write
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages import Done, Failed, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route

@@ -57,7 +57,7 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
 
     def look(target, name):
         store.rows(target, 0, 100)
-        store.speaks_of(name)
+        store.has_hint(name)
 
     for _ in range(150):
         (do,) = rng.choices((merge, remove, rot, fill_disk, look), (8, 4, 3, 1, 3))

@@ -220,17 +220,17 @@ async def test_a_hint_counts_once_it_is_durable():
 
 async def test_a_hint_speaks_of_its_key_from_the_moment_it_comes_until_it_is_gone():
     opened = Opened()
-    assert not opened.store.speaks_of(K)
+    assert not opened.store.has_hint(K)
     told = opened.begin_merge(N1, K, state(A, b"1"))
-    assert opened.store.speaks_of(K)
+    assert opened.store.has_hint(K)
     await told.error()
-    assert opened.store.speaks_of(K)
-    assert not opened.store.speaks_of(LONG)
+    assert opened.store.has_hint(K)
+    assert not opened.store.has_hint(LONG)
     await opened.drop(N1, K, state(A, b"1"))
-    assert not opened.store.speaks_of(K)
+    assert not opened.store.has_hint(K)
     opened.engine.fail_next_commit(Fault.FULL)
     await opened.begin_merge(N1, K, state(A, b"1")).error()
-    assert not opened.store.speaks_of(K)
+    assert not opened.store.has_hint(K)
 
 
 async def test_whoever_asks_is_told_of_each_hint_that_comes_and_goes():
@@ -691,7 +691,7 @@ async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
     rot(opened, Table.HINTS, place_of_hint(N1, K))
     opened.disk.apply(Delete(Table.HINT_ORDER, row_place(N1, 1)))
     opened = Opened(opened.disk)
-    assert not opened.store.speaks_of(K)
+    assert not opened.store.has_hint(K)
     await opened.settle()
     assert opened.disk.get(Table.HINTS, place_of_hint(N1, K)) is None
     assert opened.order(N1) == [key(b"2")]

@@ -1,0 +1,1 @@
+"""How the lab reaches a cluster: clients, observers, and the mesh of proxies."""

@@ -1,0 +1,1 @@
+"""The machine that runs the lab: ports, files, packages, waiting."""

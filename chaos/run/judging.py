@@ -1,0 +1,206 @@
+"""From a recording to a judgement: the rules of every run, and what its experiment concludes."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from chaos.checkers import coverage as met
+from chaos.checkers import lost_writes, reads
+from chaos.checkers.last_write_wins import lost_updates
+from chaos.checkers.rules import standard
+from chaos.checkers.staleness import read_checks
+from chaos.checkers.support.messages import counted
+from chaos.experiments.experiment import Experiment
+from chaos.model.arrivals import unlike_plan
+from chaos.model.findings import (
+    Availability,
+    Figure,
+    Findings,
+    Judgement,
+    RuleOutcome,
+    Table,
+    Verdict,
+    verdict_on,
+)
+from chaos.model.links import PAST, CutKind
+from chaos.model.recording import LATE, Outcome, Recording, Trial
+from chaos.report.notes import Notes
+from chaos.report.words import listed
+
+AS_PREDICTED: Final = "what was measured is what was predicted"
+SENT: Final = "the lab sent what it meant to send"
+TO_THE_END: Final = "the script was performed to its end"
+TRIED: Final = "there is something to judge"
+
+
+def judge(experiment: Experiment, recording: Recording) -> Judgement:
+    """Put together what is to be said of a run."""
+    short = next((trial for trial in recording.trials if trial.head.cut_short), None)
+    if short is not None:
+        findings = Findings(observed=f"It was cut short, in {short.name}: {short.head.cut_short}.")
+    elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
+        findings = experiment.conclude(recording)
+    else:
+        findings = Findings(observed="What was to be broken was not, so nothing is concluded.")
+    always = tuple(
+        outcome
+        for trial in recording.trials
+        for outcome in (
+            *standard(trial, hints_may_expire=_are_kept_back(trial)),
+            *(rule(trial) for rule in experiment.safety),
+            all_sent(trial),
+            to_the_end(trial),
+        )
+    )
+    rules = (
+        *_tried(experiment, recording),
+        *([met.check(recording.trials, experiment.meets)] if experiment.meets else []),
+        *always,
+        *findings.rules,
+        *_predictions(findings),
+    )
+    run = recording.run
+    return Judgement(
+        experiment=experiment.name,
+        title=f"{experiment.id}: {experiment.title}",
+        hypothesis=experiment.hypothesis,
+        faults=f"{experiment.faults}{_cuts(recording)}",
+        must_hold=experiment.must_hold,
+        predicted=experiment.predicted,
+        verdict=verdict_on(rules),
+        findings=msgspec.structs.replace(
+            findings, rules=rules, tables=(*findings.tables, *_of_reads(recording))
+        ),
+        seed=run.seed,
+        command=run.command,
+        started_at=run.started_at,
+        versions=run.versions,
+        trials=tuple(trial.name for trial in recording.trials),
+    )
+
+
+def _cuts(recording: Recording) -> str:
+    """How links were cut in the trials that were run."""
+    kinds = dict.fromkeys(trial.head.cut for trial in recording.trials if trial.head.cut)
+    said = listed([PAST[CutKind(kind)] for kind in kinds])
+    return said and f" What was sent over cut links was {said}."
+
+
+def _of_reads(recording: Recording) -> tuple[Table, ...]:
+    found = reads.table(recording.trials)
+    return () if found is None else (found,)
+
+
+def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
+    return bool(trial.head.faults) or trial.name in experiment.calm_trials
+
+
+def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:
+    """Whether the store was put to the test at all: what holds of nothing holds always."""
+    if not recording.trials:
+        return (RuleOutcome(rule=TRIED, verdict=Verdict.INVALID, said="nothing was recorded"),)
+    return tuple(_tried_in(trial, experiment) for trial in recording.trials)
+
+
+def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
+    acked = sum(op.is_write and op.outcome is Outcome.OK for op in trial.operations)
+    missing = [] if _is_as_meant(trial, experiment) else ["nothing was broken"]
+    missing += [] if acked else ["no write was acknowledged"]
+    found = f"{counted(acked, 'acknowledged write')} and {counted(len(trial.head.faults), 'fault')}"
+    return RuleOutcome(
+        rule=TRIED,
+        trial=trial.name,
+        verdict=Verdict.INVALID if missing else Verdict.PASS,
+        said=", and ".join(missing) or found,
+    )
+
+
+def _are_kept_back(trial: Trial) -> bool:
+    """Whether the nodes were told to deliver no hints; then these go when they are old."""
+    return trial.head.settings.get("hinted_handoff") is False
+
+
+def spoiled(experiment: Experiment, trial: Trial) -> str:
+    """Why a trial is worth repeating: the machine was too busy, and safety was kept; else ""."""
+    reason = unlike_plan(trial)
+    if reason:
+        rules = (*standard(trial), *(rule(trial) for rule in experiment.safety))
+        if any(one.is_safety and one.verdict is Verdict.FAIL for one in rules):
+            return ""
+    return reason
+
+
+def to_the_end(trial: Trial) -> RuleOutcome:
+    """Whether the script could be performed; else a node died, or the lab's tools did not work."""
+    if trial.head.cut_short:
+        return RuleOutcome(
+            rule=TO_THE_END, trial=trial.name, verdict=Verdict.FAIL, said=trial.head.cut_short
+        )
+    said = "all that was meant to happen was begun and ended"
+    return RuleOutcome(rule=TO_THE_END, trial=trial.name, verdict=Verdict.PASS, said=said)
+
+
+def all_sent(trial: Trial) -> RuleOutcome:
+    """Whether the lab kept to its plan of arrivals; a load that is not sent proves nothing."""
+    if reason := unlike_plan(trial):
+        return RuleOutcome(rule=SENT, trial=trial.name, verdict=Verdict.INVALID, said=reason)
+    late_s = trial.head.figures.get(LATE, 0.0)
+    said = f"all {len(trial.operations)} requests were sent, none more than {late_s:.1f} s late"
+    if trial.head.repeated:
+        said += f"; the trial was repeated because at first {trial.head.repeated}"
+    return RuleOutcome(rule=SENT, trial=trial.name, verdict=Verdict.PASS, said=said)
+
+
+def notes(recording: Recording) -> dict[str, Notes]:
+    """What pictures colour: stale reads and lost writes, by the name of the trial."""
+    return {trial.name: _notes(trial) for trial in recording.trials}
+
+
+def _notes(trial: Trial) -> Notes:
+    overwritten = (one for ones in lost_updates(trial).by_place.values() for one in ones)
+    stale = (
+        read_check.operation
+        for read_check in read_checks(trial.operations, trial.head.modes)
+        if read_check.missed
+    )
+    return Notes(stale=frozenset(stale), lost=lost_writes.lost(trial).union(overwritten))
+
+
+def _predictions(findings: Findings) -> list[RuleOutcome]:
+    """For each trial one rule for all that was predicted."""
+    figures = [f for f in findings.figures if f.tolerance is not None and f.predicted is not None]
+    rows = [row for row in findings.availability if row.predicted is not None]
+    trials = dict.fromkeys([*(one.trial for one in figures), *(one.trial for one in rows)])
+    return [
+        _as_predicted(
+            trial,
+            [figure for figure in figures if figure.trial == trial],
+            [row for row in rows if row.trial == trial],
+        )
+        for trial in trials
+    ]
+
+
+def _as_predicted(
+    trial: str, figures: Sequence[Figure], rows: Sequence[Availability]
+) -> RuleOutcome:
+    missed = [
+        f"{f.label} is {_shown(f.measured)} {f.unit}, predicted {_shown(f.predicted)}"
+        for f in figures
+        if not f.holds
+    ]
+    missed += [
+        f"{row.mode}, {row.action}s on side {row.side}: {row.measured:.1f} % of {row.requests},"
+        f" predicted {row.predicted:.1f} %"
+        for row in rows
+        if not row.holds
+    ]
+    count = len(figures) + len(rows)
+    said = "; ".join(missed) or f"{count} figures are as near to their predictions as they must be"
+    verdict = Verdict.FAIL if missed else Verdict.PASS
+    return RuleOutcome(rule=AS_PREDICTED, trial=trial, verdict=verdict, said=said)
+
+
+def _shown(value: float | None) -> str:
+    return "nothing" if value is None else f"{value:.4g}"

@@ -1,0 +1,1 @@
+"""One trial: its plan, its cluster, its load and its faults."""

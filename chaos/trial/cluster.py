@@ -1,0 +1,182 @@
+"""The cluster of one trial: node processes on this machine, wired through the mesh.
+
+Every node dials every other at a proxy of that directed link, and every client dials every node at
+a proxy of its own. What the lab itself looks at goes past them (`observer.py`).
+"""
+
+import dataclasses
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from chaos.access.mesh import Mesh, NodePorts
+from chaos.access.observer import Observer
+from chaos.errors import ClusterError, PowerError, SettingError
+from chaos.host.ports import free_base_port
+from chaos.model.links import Link
+from chaos.model.modes import BUCKET_TYPES
+from chaos.power_cut.unsynced import roll_back, watched
+from chaos.toxiproxy.api import Api
+from chaos.trial.plan import TrialPlan
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.ids import NodeId
+from dynamo.errors import ConfigError, StartupError
+from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
+from dynamo.local.node_process import COMMAND, NodeProcess
+from dynamo.settings import Settings
+
+NODE: Final[Mapping[str, object]] = {
+    "heartbeat_interval_s": 0.2,
+    "gossip_interval_s": 0.2,
+    "replica_timeout_s": 0.5,
+    "request_timeout_s": 2.0,
+    "handoff_interval_s": 0.5,
+    "anti_entropy_interval_s": 1.0,
+    "log_format": "json",
+}
+"""The lab is in more of a hurry than a data centre: what may take minutes there takes seconds."""
+
+CLUSTER: Final[Mapping[str, object]] = {
+    "name": "chaos",
+    "partitions": 64,
+    "bucket_types": BUCKET_TYPES,
+    "stragglers_s_max": 2.0,
+}
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Wiring:
+    """What a run changes about its clusters, for all its trials.
+
+    Attributes:
+        node_command: the program that is a node, if not the store's own.
+        bypassed: links that lead past the mesh: a lab that is broken on purpose.
+    """
+
+    node_command: tuple[str, ...] = ()
+    bypassed: frozenset[Link] = frozenset()
+
+
+class Lab:
+    """A running cluster and its mesh. Made by `opened`.
+
+    Attributes:
+        nodes: the processes, by name.
+        mesh: the links.
+        observer: what sees all.
+    """
+
+    def __init__(
+        self, cluster: LocalCluster, mesh: Mesh, observer: Observer, copies: Path | None
+    ) -> None:
+        self._cluster = cluster
+        self._copies = copies
+        self.nodes: dict[str, NodeProcess] = {str(n): p for n, p in cluster.nodes.items()}
+        self.mesh = mesh
+        self.observer = observer
+
+    async def settles(self, within_s: float) -> bool:
+        """Wait until no partition moves any more; whether that came in time."""
+        try:
+            await self._cluster.settled(within_s)
+        except StartupError:
+            return False
+        return True
+
+    def lose_unsynced(self, node: str) -> int:
+        """Take from the disk of a dead node what it had not synced; how many files lost something.
+
+        Raises:
+            PowerError: nobody watched what it synced.
+        """
+        if self._copies is None:
+            raise PowerError(f"the plan does not say that the power of {node} may fail")
+        process = self.nodes[node]
+        return len(roll_back(process.settings_path.parent / process.config.data_dir, self._copies))
+
+
+@asynccontextmanager
+async def opened(
+    plan: TrialPlan,
+    directory: Path,
+    *,
+    api: Api,
+    clock_s: Callable[[], float],
+    wiring: Wiring,
+) -> AsyncIterator[Lab]:
+    """A cluster that serves inside, with all links open.
+
+    Args:
+        plan: how many nodes with which settings, and who their clients are.
+        directory: where the nodes keep what they keep.
+        api: of the server that does the proxying.
+        clock_s: stamps faults.
+        wiring: of the run.
+
+    Raises:
+        ClusterError: the nodes do not start.
+        MeshError: the links do not.
+        SettingError: the plan has settings that no node takes.
+    """
+    base_port = free_base_port(len(plan.nodes))
+    ports = [
+        NodePorts(NodeId(node), base_port + RPC_PORT_OFFSET + i, base_port + i)
+        for i, node in enumerate(plan.nodes)
+    ]
+    async with AsyncExitStack() as put_away:
+        mesh = Mesh(
+            api,
+            ports,
+            [client.name for client in plan.clients],
+            clock_s=clock_s,
+            bypassed=wiring.bypassed,
+        )
+        if plan.direct:
+            mesh.bypassed = mesh.links
+        await put_away.enter_async_context(mesh)
+        command, copies = wiring.node_command or COMMAND, None
+        if plan.power_may_fail:
+            copies = Path(put_away.enter_context(TemporaryDirectory(prefix="disks-")))
+            command = watched(command, directory, copies)
+        cluster = _cluster(plan, directory, base_port, mesh, command)
+        try:
+            await put_away.enter_async_context(cluster)
+            if plan.newcomers:
+                await cluster.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
+        except (ConfigError, StartupError) as error:
+            raise ClusterError(f"the cluster under test does not start: {error}") from error
+        urls = {str(node): process.url for node, process in cluster.nodes.items()}
+        observer = await put_away.enter_async_context(Observer(urls))
+        yield Lab(cluster, mesh, observer, copies)
+
+
+def _cluster(
+    plan: TrialPlan, directory: Path, base_port: int, mesh: Mesh, command: Sequence[str]
+) -> LocalCluster:
+    def adjust(config: NodeConfig) -> NodeConfig:
+        own = plan.own.get(config.node_id, {})
+        changes = {"peer_addresses": mesh.peer_addresses(config.node_id), **own}
+        return dataclasses.replace(config, **changes)  # type: ignore[arg-type]
+
+    try:
+        shared = Settings(
+            cluster=ClusterConfig(**{**CLUSTER, **plan.cluster}),  # type: ignore[arg-type]
+            node=NodeConfig(
+                node_id=NodeId("n1"),
+                data_dir=Path("data"),
+                **{**NODE, **plan.node},  # type: ignore[arg-type]
+            ),
+        )
+    except (TypeError, ConfigError) as error:
+        raise SettingError(f"settings of the trial {plan.name}: {error}") from error
+    return LocalCluster(
+        directory,
+        nodes=len(plan.nodes) - plan.newcomers,
+        base_port=base_port,
+        shared=shared,
+        adjust=adjust,
+        command=tuple(command),
+    )

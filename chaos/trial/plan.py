@@ -1,0 +1,179 @@
+"""What a trial is made of, as plain data: nodes, clients, what they ask for, and what breaks."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from chaos.model.faults import Cut, Scheduled
+from chaos.model.modes import Mode
+from chaos.workloads.workload import Workload
+
+NODES: Final = ("n1", "n2", "n3", "n4", "n5")
+
+CALM_S: Final = 2.0
+AFTER_S: Final = 1.5
+CONVERGENCE_S_MAX: Final = 30.0
+
+AROUND_S: Final = 9.0
+"""What a trial takes beside its load: nodes start, replicas become equal, all is read."""
+
+NOTICED_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientPlan:
+    """A client, and where it stands.
+
+    Attributes:
+        side: the side of a cut it is on, or `roaming`.
+        nodes: whom it asks, drawn evenly.
+    """
+
+    name: str
+    side: str
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Flow:
+    """Part of a load: what clients do in one mode, and how often.
+
+    Attributes:
+        workload: makes it, from the mode and the options; anew for each trial.
+        rate_hz: arrivals a second, of all clients together.
+        at_random: arrivals know nothing of each other, instead of coming evenly.
+    """
+
+    workload: Callable[..., Workload]
+    mode: Mode
+    rate_hz: float
+    options: Mapping[str, object] = field(default_factory=dict)
+    at_random: bool = False
+
+    def make(self) -> Workload:
+        """A workload that nobody has used."""
+        return self.workload(self.mode, **self.options)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """An operator's change of the members.
+
+    Attributes:
+        through: the node that is asked.
+        join: new nodes.
+        replace: by lost node, the new one that takes its places.
+    """
+
+    through: str
+    join: tuple[str, ...] = ()
+    replace: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrialPlan:
+    """What one trial is made of.
+
+    What an experiment without a script does is all here: the load, and the faults in their time.
+    Then modes, clients, cut and duration follow from these, if they are not given.
+
+    Attributes:
+        name: of its directory, e.g. `refuse`.
+        title: what distinguishes it, in words.
+        modes: what its clients choose; those of the load.
+        clients: who asks; one for each node of a side.
+        sides: the sides of its cut, if it has one.
+        cut: how links are cut; "" if none is, or some are cut in other ways.
+        expected_s: how long it takes, about; for the progress bar.
+        nodes: how many there are.
+        node: settings of every node that differ from the lab's own.
+        cluster: settings of the cluster that differ from the lab's own.
+        own: settings of single nodes, by name.
+        load: what clients do.
+        faults: what is broken, and when.
+        change: ordered during the first fault, when its time begins to count. Its new nodes are
+            the last of `nodes`; they run from the start, and wait.
+        calm_s: how long the load lasts before the first.
+        after_s: and after the last.
+        convergence_s_max: how long replicas may take to be equal once all is well again.
+        direct: nodes and clients reach each other past the mesh.
+        power_may_fail: what nodes sync is watched, so that their power can be cut; Linux only.
+        parameters: anything else that a script wants to know.
+    """
+
+    name: str
+    title: str
+    modes: tuple[Mode, ...] = ()
+    clients: Sequence[ClientPlan] = ()
+    expected_s: float = 0.0
+    sides: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    cut: str = ""
+    nodes: tuple[str, ...] = NODES
+    node: Mapping[str, object] = field(default_factory=dict)
+    cluster: Mapping[str, object] = field(default_factory=dict)
+    own: Mapping[str, Mapping[str, object]] = field(default_factory=dict)
+    load: Sequence[Flow] = ()
+    faults: Sequence[Scheduled] = ()
+    change: Change | None = None
+    calm_s: float = CALM_S
+    after_s: float = AFTER_S
+    convergence_s_max: float = CONVERGENCE_S_MAX
+    direct: bool = False
+    power_may_fail: bool = False
+    parameters: Mapping[str, object] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        kinds = {str(each.fault.kind) for each in self.faults if isinstance(each.fault, Cut)}
+        ends_s = [each.until_s + NOTICED_S * each.once_known for each in self.faults]
+        follows = {
+            "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
+            "clients": crew(self.sides or {"all": self.nodes}),
+            "cut": kinds.pop() if len(kinds) == 1 else "",
+            "expected_s": self.calm_s + max(ends_s, default=0) + self.after_s + AROUND_S,
+        }
+        for name, value in follows.items():
+            if not getattr(self, name):
+                object.__setattr__(self, name, value)
+
+    @property
+    def newcomers(self) -> int:
+        """How many of the nodes are no members at first."""
+        return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
+
+
+def crew(
+    sides: Mapping[str, Sequence[str]], *, each: int = 1, roaming: int = 0
+) -> tuple[ClientPlan, ...]:
+    """Clients for the sides of a cut.
+
+    Args:
+        sides: side, and its nodes.
+        each: how many there are for each node of a side; they ask any node of their side.
+        roaming: how many move between all nodes.
+    """
+    everywhere = tuple(node for nodes in sides.values() for node in nodes)
+    pinned = [
+        ClientPlan(name=f"{side.lower()}{number}", side=side, nodes=tuple(nodes))
+        for side, nodes in sides.items()
+        for number in range(1, each * len(nodes) + 1)
+    ]
+    free = [
+        ClientPlan(name=f"r{number}", side="roaming", nodes=everywhere)
+        for number in range(1, roaming + 1)
+    ]
+    return (*pinned, *free)
+
+
+def in_each(
+    modes: Iterable[Mode],
+    workload: Callable[..., Workload],
+    rate_hz: float,
+    *,
+    at_random: bool = False,
+    **options: object,
+) -> tuple[Flow, ...]:
+    """The same in several modes; see `Flow`."""
+    return tuple(
+        Flow(workload=workload, mode=mode, rate_hz=rate_hz, options=options, at_random=at_random)
+        for mode in modes
+    )

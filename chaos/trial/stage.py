@@ -1,0 +1,228 @@
+"""What an experiment's script works with: load, faults, waits, and words on what is going on.
+
+    async with stage.load(*traffics):
+        await stage.last(3, "all is well")
+        async with stage.cut(split(sides), CutKind.DROP):
+            await stage.noticed()
+            await stage.last(8, "the two halves do not hear each other")
+        await stage.last(3, "healed")
+
+What can be broken, and how, is in `breaking.py`.
+"""
+
+import asyncio
+import dataclasses
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager
+from random import Random
+from typing import Final
+
+from chaos.access.clients import History, LabClient
+from chaos.access.observer import Place
+from chaos.errors import ClusterError
+from chaos.host.waiting import until
+from chaos.model.modes import Mode
+from chaos.model.recording import LATE, Operation, Placement, ReplicaState
+from chaos.trial.breaking import Breaker
+from chaos.trial.cluster import Lab
+from chaos.trial.last_reads import read_all
+from chaos.trial.load import Load, Stream
+from chaos.trial.plan import TrialPlan
+from chaos.trial.sampling import WATCHED_MAX, Sampler
+from chaos.workloads.workload import Workload
+from dynamo.errors import DynamoError
+
+NOTICED_S_MAX: Final = 15.0
+"""Until all nodes know whom they do not reach; two seconds is usual."""
+
+_ACT_S: Final = 0.5
+"""Until requests go by what heartbeats found: a look more, and those under way."""
+
+Say = Callable[[str], None]
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Traffic:
+    """A workload, and who does how much of it.
+
+    Attributes:
+        rate_hz: arrivals a second, of all its clients together.
+        clients: by name; all of the trial if not given.
+        at_random: arrivals know nothing of each other, instead of coming evenly.
+    """
+
+    workload: Workload
+    rate_hz: float
+    clients: tuple[str, ...] = ()
+    at_random: bool = False
+
+
+class Stage(Breaker):
+    """One trial while it runs.
+
+    Attributes:
+        plan: what it is made of.
+        history: what clients did.
+        clients: by name.
+        rng: of this trial, from the run's seed.
+        placements: where objects belong.
+    """
+
+    def __init__(
+        self,
+        plan: TrialPlan,
+        lab: Lab,
+        *,
+        sampler: Sampler,
+        history: History,
+        clients: Mapping[str, LabClient],
+        rng: Random,
+        clock_s: Callable[[], float],
+        say: Say,
+    ) -> None:
+        super().__init__(lab, plan.nodes, sampler, clock_s)
+        self.plan = plan
+        self.history = history
+        self.clients = clients
+        self.rng = rng
+        self.placements: dict[Place, Placement] = {}
+        self._modes: dict[Place, Mode] = {}
+        self.say = say
+
+    async def last(self, seconds: float, saying: str) -> None:
+        """Let time go by."""
+        self.say(saying)
+        await asyncio.sleep(seconds)
+
+    # ---- load
+
+    async def prepare(self, *workloads: Workload) -> None:
+        """Put in place what workloads need, and learn where their objects belong."""
+        self.say("preparing")
+        for workload in workloads:
+            await workload.prepare(self.clients)
+        modes = {place: each.mode for each in workloads for place in each.objects()}
+        await self._locate(list(modes))
+        self._modes |= modes
+        known = list(self.placements)
+        self._watch(self.rng.sample(known, min(WATCHED_MAX, len(known))))
+
+    async def moved(self) -> None:
+        """After a change of the members: wait until nothing moves, and locate all objects anew."""
+        self.say("waiting until no partition moves")
+        if await self.lab.settles(self.plan.convergence_s_max):
+            self.mark("moved")
+        await self._locate(list(self.placements))
+        self._watch(self._sampler.watched)
+
+    def _watch(self, places: Iterable[Place]) -> None:
+        self._sampler.watched = {place: self.placements[place].primaries for place in places}
+
+    async def _locate(self, places: Sequence[Place]) -> None:
+        placements = await self.lab.observer.locate(places, self.serving[0])
+        self.placements.update(zip(places, placements, strict=True))
+
+    @asynccontextmanager
+    async def load(self, *traffics: Traffic) -> AsyncIterator[Load]:
+        """Clients ask for as long as the block lasts; what needs preparing is prepared first."""
+        unknown = [t.workload for t in traffics if not self.placements.keys() >= _places(t)]
+        if unknown:
+            await self.prepare(*unknown)
+        streams = [
+            Stream(
+                workload=traffic.workload,
+                client=self.clients[name],
+                rate_hz=traffic.rate_hz / len(names),
+                sequential=traffic.workload.is_sequential,
+                at_random=traffic.at_random,
+            )
+            for traffic in traffics
+            if (names := traffic.clients or tuple(self.clients))
+            for name in names
+        ]
+        self.mark("warm")
+        async with Load(streams, self.history, self.rng).running() as load:
+            yield load
+        counted = {
+            "arrivals": load.sent,
+            "arrivals never sent": load.never_sent,
+            "arrivals whose turn never came": load.overdue,
+        }
+        for name, count in counted.items():
+            self.figures[name] = self.figures.get(name, 0) + count
+        self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
+
+    async def differing(self) -> int:
+        """How many objects are not held alike by all their primaries.
+
+        Raises:
+            ClusterError: a node does not say what it holds.
+        """
+        digests: dict[tuple[str, str], set[str | None]] = {}
+        for state in await self.dump():
+            if state.primary:
+                digests.setdefault((state.bucket, state.key), set()).add(state.digest)
+        return sum(len(found) > 1 for found in digests.values())
+
+    async def dump(self) -> tuple[ReplicaState, ...]:
+        """What every node that serves holds of every object now."""
+        primaries = {place: where.primaries for place, where in self.placements.items()}
+        return await self.lab.observer.dump(self.serving, list(primaries), primaries)
+
+    async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
+        """Every object as every node that serves shows it now."""
+        urls = {node: self.lab.nodes[node].url for node in self.serving}
+        return await read_all(self._modes, urls, History(self.clock_s), timeout_s)
+
+    def converged_after_s(self) -> float | None:
+        """From the end of the last fault, or of the load if that was later, until all was equal."""
+        at_s = {mark.name: mark.at_s for mark in self.marks}
+        if "converged" not in at_s:
+            return None
+        return at_s["converged"] - max(at_s["quiet"], at_s.get("healed", 0.0))
+
+    # ---- waits
+
+    async def noticed(self) -> None:
+        """Wait until every node knows whom it reaches and whom not, and acts on it.
+
+        Raises:
+            ClusterError: they do not find out.
+        """
+        self.say("waiting until the nodes notice")
+        if not await until(self._all_know, within_s=NOTICED_S_MAX):
+            raise ClusterError(f"after {NOTICED_S_MAX:g} s the nodes do not know whom they reach")
+        await asyncio.sleep(_ACT_S)
+        self.mark("settled")
+
+    async def _all_know(self) -> bool:
+        apart = self._log.apart
+        for node in self.serving:
+            reached = {other for other in self.members if (node, other) not in apart}
+            try:
+                if await self.lab.observer.up(node) != reached:
+                    return False
+            except DynamoError:
+                return False
+        return True
+
+    async def converge(self) -> None:
+        """Wait, with nobody asking, until all replicas are equal and no other copy is left."""
+        self.mark("quiet")
+        self.say("waiting until all replicas are equal")
+
+        async def equal() -> bool:
+            return await self.lab.observer.all_equal(self.members)
+
+        if await until(equal, within_s=self.plan.convergence_s_max):
+            self.mark("converged")
+
+
+def _places(traffic: Traffic) -> set[Place]:
+    return set(traffic.workload.objects())

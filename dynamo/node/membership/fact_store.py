@@ -1,0 +1,111 @@
+"""Stores the facts of a node on its disk, so that it knows its cluster after a restart."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+
+from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactBook, decode_fact, encode_fact
+from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
+from dynamo.node.calls import committed
+from dynamo.node.part import Job, Part
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, Put, Table
+
+log = logging.getLogger(__name__)
+
+_PREFIX = b"fact:"
+
+RETRY_S = 1.0
+
+assert len(_PREFIX) + NAME_BYTES_MAX <= KEY_BYTES_MAX, "a fact name does not fit into a key"
+
+
+class FactStore(Part):
+    """Stores the newest version of each fact.
+
+    Attributes:
+        on_stored: called with each fact when it is on disk.
+    """
+
+    def __init__(self, engine: Engine, book: FactBook) -> None:
+        self._engine = engine
+        self._book = book
+        # Facts that could not be stored. Gossip does not bring them again. A dict keeps the order.
+        self._unsaved: dict[bytes, None] = {}
+        self._failed = asyncio.Event()
+        self.on_stored: list[Callable[[Fact], None]] = []
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"facts on disk": self.step}
+
+    def load(self) -> list[Fact]:
+        """Load all facts. Damaged ones are left out, because gossip brings them again.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        facts = []
+        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", 1_000_000):
+            try:
+                facts.append(decode_fact(encoded))
+            except CodecError as error:
+                log.error("a stored fact does not decode", extra={"reason": str(error)})
+        return facts
+
+    def save(self, name: bytes) -> None:
+        """Start to store the newest fact with this name. If that fails, `step` repeats it."""
+
+        def ended(error: StorageError | None) -> None:
+            if error is not None:
+                self._save_later(name, error)
+
+        try:
+            self._commit(self._newest(name), ended)
+        except Overloaded as error:
+            self._save_later(name, error)
+
+    def _save_later(self, name: bytes, error: DynamoError) -> None:
+        if not self._unsaved:
+            log.warning("a fact is not on the disk yet", extra={"reason": str(error)})
+        self._unsaved[name] = None
+        self._failed.set()
+
+    async def step(self) -> None:
+        """Wait until facts could not be stored, pause, and store them again."""
+        await self._failed.wait()
+        await asyncio.sleep(RETRY_S)
+        self._failed.clear()
+        unsaved, self._unsaved = self._unsaved, {}
+        for name in unsaved:
+            self.save(name)
+
+    async def save_durably(self, name: bytes) -> None:
+        """Store the newest fact with this name, and wait until it is on disk.
+
+        Raises:
+            StorageError: it could not be stored.
+            Overloaded: too many writes wait for the disk.
+        """
+        await self.write(self._newest(name))
+
+    async def write(self, fact: Fact) -> None:
+        """Store a fact, which need not be learnt yet, and wait until it is on disk.
+
+        Raises:
+            StorageError: it could not be stored.
+            Overloaded: too many writes wait for the disk.
+        """
+        await committed(lambda on_commit: self._commit(fact, on_commit))
+
+    def _newest(self, name: bytes) -> Fact:
+        fact = self._book.get(name)
+        assert fact is not None, "the fact is not learnt"
+        return fact
+
+    def _commit(self, fact: Fact, on_commit: OnCommit) -> None:
+        def ended(error: StorageError | None) -> None:
+            if error is None:
+                for stored in self.on_stored:
+                    stored(fact)
+            on_commit(error)
+
+        self._engine.commit([Put(Table.META, _PREFIX + fact.name, encode_fact(fact))], ended)

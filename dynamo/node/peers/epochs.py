@@ -1,0 +1,277 @@
+"""Lets replicas and coordinators use the same placement for a partition.
+
+Every request whose answer counts towards a quorum names the epoch of its sender's placement.
+The asked node compares it with its own:
+
+    the same, or the partition has not changed since    it answers
+    the sender is behind                                it refuses; the sender reads the newer
+                                                        placement and makes the request anew
+    the asked node is behind                            it refuses; the sender tells it the
+                                                        placement and sends the same again
+
+A placement is used only when it is on disk, so that a restart forgets no refusal. The sender does
+both kinds of catching up on the connection that it dialled, because the other direction may be cut.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
+from dynamo.core.cluster.placement import NAME, decode_placement
+from dynamo.core.ids import NodeId
+from dynamo.errors import CodecError, DynamoError, Overloaded, PlacementAhead, PlacementPassed
+from dynamo.node.calls import DONE, OnReply, Respond, is_ahead, is_passed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages import (
+    ANY_EPOCH,
+    AskVote,
+    Failed,
+    ForwardPut,
+    LearnPlacement,
+    ListKeys,
+    ListTreeKeys,
+    PlacementHeld,
+    ReadPlacement,
+    ReadTrees,
+    ReplicaGet,
+    ReplicaGetPart,
+    ReplicaGets,
+    ReplicaPut,
+    ReplicaPutPart,
+    ReplicaPuts,
+    Reply,
+    Request,
+)
+from dynamo.rpc.peers import Peers
+
+log = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+LEARN_S_MAX = 2.0
+"""Time limit for telling or reading a placement, which includes a commit."""
+
+PLACEMENT_SENDS_MAX = 3
+"""How often a node is told the placement for one request. Once is too few if the request joins
+others that wait for an older placement to be told."""
+
+BEHIND_REQUESTS_MAX = 8192
+"""Requests that wait for one node to learn. Further ones fail at once."""
+
+READINGS_MAX = 3
+"""Nodes whose placement is read at the same time, so that a silent one delays nothing."""
+
+_OF_KEY = ReplicaPut | ReplicaGet | ReplicaPutPart | ReplicaGetPart | ForwardPut
+_OF_ALL = ReadTrees | ListTreeKeys | AskVote
+
+
+def _settle(future: asyncio.Future[_T], result: _T) -> None:
+    if not future.done():  # otherwise nobody waits any more
+        future.set_result(result)
+
+
+class Epochs(Part):
+    """Sends requests that name an epoch, and checks those of others."""
+
+    def __init__(self, view: ClusterView, memory: FactStore, peers: Peers) -> None:
+        """Send nothing yet. `memory` tells which placement is on disk."""
+        self._view = view
+        self._peers = peers
+        self._clock_s = asyncio.get_running_loop().time
+        self._reading: set[NodeId] = set()
+        self._behind: dict[NodeId, list[Callable[[DynamoError | None], object]]] = {}
+        # Who waits for which epoch to be on disk: peers that told it, and requests of this node.
+        self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
+        self._waiting: dict[asyncio.Future[None], int] = {}
+        memory.on_stored.append(self.stored)
+        view.on_placement.append(self._on_placement)
+
+    def handlers(self) -> Handlers:
+        return {LearnPlacement: self._learn, ReadPlacement: answered_by(self._read)}
+
+    # -- requests of others ----------------------------------------------------------------------
+
+    def check(self, request: Request) -> None:
+        """Check that this node may answer a request of a peer.
+
+        Raises:
+            PlacementAhead: it must learn a newer placement first.
+            PlacementPassed: the sender must.
+        """
+        epoch: int = getattr(request, "epoch", ANY_EPOCH)
+        ring = self._view.ring
+        # Hints belong to no replica set, so stand-ins take and show them at any time.
+        if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
+            return
+        if epoch > ring.epoch:
+            raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
+        if isinstance(request, _OF_KEY):
+            has_changed = ring.changed(ring.partition_of(request.key)) > epoch
+        elif isinstance(request, ReplicaGets | ReplicaPuts):
+            has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in request.keys)
+        elif isinstance(request, ListKeys):
+            has_changed = ring.changed(request.partition % ring.partitions) > epoch
+        else:
+            has_changed = isinstance(request, _OF_ALL)
+        if has_changed:
+            raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
+
+    def _learn(self, request: LearnPlacement, asked: Asked) -> None:
+        fact = decode_fact(request.fact)
+        if fact.name[:1] != PLACEMENT:
+            raise CodecError("not a placement")
+        self._view.learn(fact)
+        if asked.node in self._waiting_senders:  # it sends one at a time, so it gave that one up
+            epoch, respond = self._waiting_senders.pop(asked.node)
+            respond(to_failed(PlacementAhead(f"epoch {epoch} is not on the disk yet")))
+        self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
+        self._on_placement()
+
+    def _read(self, _request: ReadPlacement) -> PlacementHeld:
+        placement = self._view.ring.placement
+        return PlacementHeld(b"" if placement is None else encode_fact(placement.to_fact()))
+
+    # -- what is on disk -------------------------------------------------------------------------
+
+    def stored(self, fact: Fact) -> None:
+        """A fact is on disk, so this node uses it if it is a placement."""
+        if fact.name[:1] == PLACEMENT:
+            self._view.placement_is_stored(decode_placement(fact))
+
+    def _on_placement(self) -> None:
+        in_use = self._view.ring.epoch
+        for node, (epoch, respond) in list(self._waiting_senders.items()):
+            if epoch <= in_use:
+                del self._waiting_senders[node]
+                respond(DONE)
+        for changed, epoch in self._waiting.items():
+            if epoch <= in_use:
+                _settle(changed, None)
+
+    async def after(self, epoch: int, until_s: float) -> bool:
+        """Wait until this node uses a later epoch. Returns whether it does in time.
+
+        Each refusal starts one attempt to read the placement. To try again, repeat the request.
+        """
+        if self._view.ring.epoch <= epoch:
+            changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting[changed] = epoch + 1
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(until_s):
+                        await changed
+            finally:
+                del self._waiting[changed]
+        return self._view.ring.epoch > epoch
+
+    # -- requests to others ----------------------------------------------------------------------
+
+    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+        """Send a request. If the node is behind, it is told the placement, and asked again.
+
+        If it does not learn, `on_reply` gets `PlacementAhead`, up to `LEARN_S_MAX` late.
+        """
+        if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
+            until_s = self._clock_s() + timeout_s
+            on_reply = partial(self._received, request, until_s, PLACEMENT_SENDS_MAX, on_reply)
+        self._peers.send(node, request, timeout_s, on_reply)
+
+    def _received(
+        self,
+        request: Request,
+        until_s: float,
+        lessons: int,
+        on_reply: OnReply,
+        node: NodeId,
+        reply: Reply | DynamoError,
+    ) -> None:
+        if type(reply) is Failed:
+            if is_ahead(reply) and lessons:
+                again = partial(self._received, request, until_s, lessons - 1, on_reply)
+                self._teach(node, partial(self._send_again, node, request, until_s, again))
+                return
+            if is_passed(reply):
+                self._catch_up(node, request)
+        on_reply(node, reply)
+
+    def _send_again(
+        self,
+        node: NodeId,
+        request: Request,
+        until_s: float,
+        on_reply: OnReply,
+        error: DynamoError | None,
+    ) -> None:
+        remaining_s = until_s - self._clock_s()
+        if error is None and remaining_s > 0:
+            self._peers.send(node, request, remaining_s, on_reply)
+        else:
+            on_reply(node, error or PlacementAhead(f"{node} learnt the placement too late"))
+
+    async def call(self, node: NodeId, request: Request, timeout_s: float) -> Reply:
+        """Like `send`, and wait for the answer, which may be `Failed`, and for a dial in progress.
+
+        Raises:
+            PlacementAhead: the node did not learn the placement in time.
+            DynamoError: there was no answer.
+        """
+        until_s = self._clock_s() + timeout_s
+        for _ in range(PLACEMENT_SENDS_MAX + 1):
+            reply = await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
+            if is_passed(reply):
+                self._catch_up(node, request)
+            if not is_ahead(reply):
+                return reply
+            taught: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
+            self._teach(node, partial(_settle, taught))
+            await asyncio.wait([taught], timeout=until_s - self._clock_s())
+            if not taught.done() or taught.result() is not None:
+                break
+        raise PlacementAhead(f"{node} did not learn the placement")
+
+    def _teach(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
+        """Tell a node this one's placement, once for all requests that wait for it."""
+        placement = self._view.ring.placement
+        assert placement is not None, "requests name the epoch of a placement"
+        if len(self._behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
+            told(PlacementAhead(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
+            return
+        if node in self._behind:
+            self._behind[node].append(told)
+            return
+        self._behind[node] = [told]
+
+        def learnt(node: NodeId, reply: Reply | DynamoError) -> None:
+            error = None if reply == DONE else PlacementAhead(f"{node} cannot learn: {reply}"[:500])
+            for told in self._behind.pop(node):
+                told(error)
+
+        request = LearnPlacement(encode_fact(placement.to_fact()))
+        self._peers.send(node, request, LEARN_S_MAX, learnt)
+
+    def _catch_up(self, node: NodeId, refused: Request) -> None:
+        """Read the placement of a node that knows a newer one, unless one has arrived since."""
+        known = self._view.facts.get(NAME)
+        if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
+            return
+        if node in self._reading or len(self._reading) >= READINGS_MAX:
+            return
+        self._reading.add(node)
+
+        def read(node: NodeId, reply: Reply | DynamoError) -> None:
+            self._reading.discard(node)
+            if not isinstance(reply, PlacementHeld) or not reply.fact:
+                return
+            try:
+                self._view.learn(decode_fact(reply.fact))
+            except (CodecError, Overloaded) as error:
+                log.error("a placement was refused", extra={"peer": node, "reason": str(error)})
+
+        self._peers.send(node, ReadPlacement(), LEARN_S_MAX, read)

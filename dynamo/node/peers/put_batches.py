@@ -1,0 +1,110 @@
+"""Sends the small writes to a primary that arise in one turn of the loop as one message.
+
+They would share a TCP segment and a commit anyway, so none waits longer. What they save is to be
+framed, checked, timed and answered one by one.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sized
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
+from dynamo.node.calls import DONE, OnReply, Send
+from dynamo.rpc.messages import (
+    KEYS_MAX,
+    Failed,
+    PutsFailed,
+    ReplicaPut,
+    ReplicaPuts,
+    Reply,
+    Request,
+)
+
+log = logging.getLogger(__name__)
+
+BATCH_BYTES_MAX = 256 * 2**10
+
+
+class _Batch:
+    """Writes of one epoch to one node."""
+
+    __slots__ = ("callbacks", "epoch", "puts", "size_bytes", "until_s")
+
+    def __init__(self, epoch: int, until_s: float) -> None:
+        self.epoch = epoch
+        self.until_s = until_s
+        self.size_bytes = 0
+        self.puts: list[ReplicaPut] = []
+        self.callbacks: list[OnReply] = []
+
+    def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        count = len(self.callbacks)
+        replies = _each(reply, count) if type(reply) is PutsFailed else [reply] * count
+        for on_reply, own in zip(self.callbacks, replies, strict=True):
+            try:
+                on_reply(node, own)
+            except Exception:  # the other writes must still be told
+                log.exception("a reply could not be handled", extra={"peer": node})
+
+
+class PutBatches:
+    """Collects writes to the own copies of peers, and passes other requests on."""
+
+    def __init__(self, me: NodeId, send: Send, *, state_bytes_max: int) -> None:
+        """`state_bytes_max` is what fits into a message."""
+        self._me = me
+        self._send = send
+        self._bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
+        self._loop = asyncio.get_running_loop()
+        self._open: dict[NodeId, _Batch] = {}
+
+    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+        """Send a request. A batch has the time limit of its first write."""
+        if type(request) is not ReplicaPut or request.stands_in_for or node == self._me:
+            self._send(node, request, timeout_s, on_reply)
+            return
+        size_bytes = len(request.key) + len(request.state)
+        batch = self._open.get(node)
+        if (
+            batch is None
+            or batch.epoch != request.epoch
+            or batch.size_bytes + size_bytes > self._bytes_max
+            or len(batch.puts) >= KEYS_MAX
+        ):
+            if batch is not None:
+                self._send_batch(node, batch)
+            elif not self._open:
+                self._loop.call_soon(self._flush)
+            batch = self._open[node] = _Batch(request.epoch, self._loop.time() + timeout_s)
+        batch.size_bytes += size_bytes
+        batch.puts.append(request)
+        batch.callbacks.append(on_reply)
+
+    def _flush(self) -> None:
+        batches, self._open = self._open, {}
+        for node, batch in batches.items():
+            self._send_batch(node, batch)
+
+    def _send_batch(self, node: NodeId, batch: _Batch) -> None:
+        # A pause of this process counts, as for a message on its way.
+        remaining_s, puts = batch.until_s - self._loop.time(), batch.puts
+        if remaining_s <= 0:
+            late = PeerUnreachable(f"no time was left to ask {node}")
+            self._loop.call_soon(batch.on_reply, node, late)
+        elif len(puts) == 1:
+            self._send(node, puts[0], remaining_s, batch.callbacks[0])
+        else:
+            keys, states = [put.key for put in puts], [put.state for put in puts]
+            self._send(node, ReplicaPuts(keys, states, batch.epoch), remaining_s, batch.on_reply)
+
+
+def _each(failed: PutsFailed, count: int) -> list[Reply | DynamoError]:
+    """The reply to each write of a batch."""
+    columns: tuple[Sized, ...] = failed
+    if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in failed.positions):
+        return [PeerLost("the answer to a batch of writes makes no sense")] * count
+    replies: list[Reply | DynamoError] = [DONE] * count
+    for position, code, text, definite in zip(*failed, strict=True):
+        replies[position] = Failed(code, text, "", 0, 0, definite)
+    return replies

@@ -1,0 +1,95 @@
+"""Answers batches of reads and writes. What fails for one key does not affect the others."""
+
+from collections.abc import Sized
+from functools import partial
+
+from dynamo.core.codec import clock_of
+from dynamo.errors import BadRequest, DynamoError
+from dynamo.node.calls import DONE, Respond
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.peers.large_states import LARGE_BYTES
+from dynamo.node.replica.replica import Replica
+from dynamo.node.stats import Counters
+from dynamo.rpc.messages import KEYS_MAX, CopiesHeld, Failed, PutsFailed, ReplicaGets, ReplicaPuts
+from dynamo.storage.objects import ObjectStore
+
+
+class BatchAnswers(Part):
+    """The replica's side of batches."""
+
+    def __init__(
+        self, replica: Replica, objects: ObjectStore, counters: Counters, *, state_bytes_max: int
+    ) -> None:
+        """`state_bytes_max` is what fits into a message."""
+        self._replica = replica
+        self._objects = objects
+        self._counters = counters
+        self._reply_bytes_max = min(state_bytes_max, LARGE_BYTES)
+
+    def handlers(self) -> Handlers:
+        return {
+            ReplicaGets: answered_by(self.get),
+            ReplicaPuts: lambda request, asked: self.put(request, asked.respond),
+        }
+
+    def get(self, request: ReplicaGets) -> CopiesHeld:
+        """The states or clocks of the keys.
+
+        Raises:
+            BadRequest: the batch is malformed.
+        """
+        _check(request.keys, request.version_only)
+        own_copy, room_bytes = self._replica.own_copy, self._reply_bytes_max
+        found: list[bytes] = []
+        skipped = []
+        for key, version_only in zip(request.keys, request.version_only, strict=True):
+            data = own_copy(key)
+            if data and version_only:
+                data = clock_of(data)
+            if data is None or len(data) > room_bytes:
+                skipped.append(len(found))
+                data = b""
+            room_bytes -= len(data)
+            found.append(data)
+        return CopiesHeld(found, skipped)
+
+    def put(self, request: ReplicaPuts, respond: Respond) -> None:
+        """Merge the states into the copies, and answer when each is on disk or has failed.
+
+        Raises:
+            BadRequest: the batch is malformed.
+            NotReady: this node is leaving.
+        """
+        self._replica.check_takes_writes()
+        _check(request.keys, request.states)
+        awaited = len(request.keys)
+        if not awaited:
+            raise BadRequest("a batch of writes is empty")
+        failed = PutsFailed([], [], [], [])
+
+        def ended(position: int, error: DynamoError | None) -> None:
+            nonlocal awaited
+            if error is not None and isinstance(why := self._replica.outcome(error), Failed):
+                failed.positions.append(position)
+                failed.codes.append(why.code)
+                failed.texts.append(why.text)
+                failed.definite.append(why.definite)
+            awaited -= 1
+            if not awaited:
+                respond(failed if failed.positions else DONE)
+
+        self._counters.vnode_puts += awaited
+        merge, states = self._objects.merge, request.states
+        for position, key in enumerate(request.keys):
+            try:
+                merge(key, states[position], partial(ended, position))
+            except DynamoError as error:
+                ended(position, error)
+
+
+def _check(keys: Sized, entries: Sized) -> None:
+    if not len(entries) == len(keys) <= KEYS_MAX:
+        raise BadRequest(
+            f"a batch has up to {KEYS_MAX} keys and an entry for each, got {len(keys)} and"
+            f" {len(entries)}"
+        )

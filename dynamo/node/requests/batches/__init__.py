@@ -1,1 +1,0 @@
-"""Requests to one replica that arise together travel as one message."""

@@ -1,0 +1,91 @@
+"""Read repair for the primaries that a read did not ask.
+
+Each is asked for its clock of the key soon after the answer, together with the keys of other reads.
+If it differs from what the read returned, all primaries are read anew and repaired. So every read
+compares every primary that can be reached. Only the checks of the last `DELAY_S` are lost when the
+coordinator ends.
+
+The checks also measure the peers that reads avoid, so that one which has recovered is asked again.
+Without read repair they are sent for that alone, without keys.
+"""
+
+import asyncio
+from functools import partial
+
+from dynamo.core.ids import NodeId
+from dynamo.core.quorum import ReadQuorum
+from dynamo.core.siblings import Siblings
+from dynamo.errors import DynamoError, QuorumError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.reads.get_batches import is_answer
+from dynamo.node.requests.reads.latencies import Latencies
+from dynamo.node.requests.reads.read import Read
+from dynamo.rpc.messages import ANY_EPOCH, KEYS_MAX, ReplicaGets, Reply
+
+DELAY_S = 0.02
+"""How long a check waits for others at most."""
+
+_Expected = dict[bytes, tuple[bytes, int]]
+"""By encoded key, the clock that a read returned, and its N."""
+
+
+class LateChecks:
+    """Compares the answers of reads with the primaries that had no part in them."""
+
+    def __init__(self, env: Environment, view: ClusterView, latencies: Latencies) -> None:
+        self._env = env
+        self._view = view
+        self._latencies = latencies
+        self._open: dict[NodeId, _Expected] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._repairing: set[bytes] = set()
+
+    def expect(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
+        """Check soon that a primary holds the state of a key with this clock."""
+        expected = self._open.get(node)
+        if expected is None:
+            expected = self._open[node] = {}
+            if self._timer is None:
+                self._timer = self._env.loop.call_later(DELAY_S, self._send_all)
+        if self._env.read_repair:
+            expected[key] = clock, n
+            if len(expected) >= KEYS_MAX:
+                self._send(node)
+
+    def _send_all(self) -> None:
+        self._timer = None
+        for node in list(self._open):
+            self._send(node)
+
+    def _send(self, node: NodeId) -> None:
+        env, expected = self._env, self._open.pop(node)
+        request = ReplicaGets(list(expected), [True] * len(expected), ANY_EPOCH)
+        compare = partial(self._compare, expected, env.stopwatch_s())
+        env.send(node, request, env.replica_timeout_s, compare)
+
+    def _compare(
+        self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
+    ) -> None:
+        if not is_answer(reply, len(expected)):
+            self._latencies.answered(node, self._env.replica_timeout_s)
+            return
+        self._latencies.answered(node, self._env.stopwatch_s() - sent_s)
+        clocks, skipped = reply
+        for position, (key, (clock, n)) in enumerate(expected.items()):
+            if (clocks[position] != clock or position in skipped) and key not in self._repairing:
+                self._repair(key, n)
+
+    def _repair(self, key: bytes, n: int) -> None:
+        route = self._view.route(key, n, sloppy=False)
+        try:
+            read = Read(self._env, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
+        except QuorumError:  # the primaries have gone or changed since
+            return
+        self._repairing.add(key)
+        read.done.add_done_callback(partial(self._ended, key))
+        read.start()
+
+    def _ended(self, key: bytes, done: asyncio.Future[Siblings]) -> None:
+        self._repairing.discard(key)
+        done.exception()  # a read that fails still repairs the primaries that answered

@@ -1,0 +1,317 @@
+"""A read that asks all replicas: counts answers, fetches missing values, repairs primaries.
+
+Most reads ask fewer, and come here only if something is unusual (`hedged_read.py`).
+
+One replica is asked for the whole object, the others only for its clock. Nearly always all clocks
+are equal, and one object crosses the network. If they differ, the objects with unknown values are
+fetched (`copies.py`).
+
+A read continues after its answer: when the last reply is in, primaries that are behind are sent the
+merged state (`read_repair.py`).
+
+New replicas that are still copying the partition are asked too. That they hold nothing yet is no
+difference to repair.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import (
+    clock_of,
+    encode_siblings,
+    only_tombstones,
+)
+from dynamo.core.ids import NodeId
+from dynamo.core.joint_quorum import read_tally
+from dynamo.core.quorum import ReadQuorum, Verdict
+from dynamo.core.receipts import Account
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    PlacementPassed,
+    QuorumError,
+)
+from dynamo.node.calls import OnReply, is_passed
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.reads.read_repair import repair_primaries
+from dynamo.node.requests.reads.replies import Copies
+from dynamo.node.requests.tracing import Notes, Replies, untraced_account
+from dynamo.rpc.messages import MISSING, Held, ReplicaGet, Reply
+
+log = logging.getLogger(__name__)
+
+OBJECT_WAIT_S = 0.02
+"""How long a read with its quorum waits for the object before it asks another replica for it."""
+
+
+class CopyRemoved(Exception):
+    """A node has shown a clock and then held nothing: it collected a tombstone or delivered a hint.
+
+    It has not failed, but its copy may have moved to a node that had answered before.
+    """
+
+
+class ReadReport:
+    """Facts about a read besides the state it found.
+
+    Attributes:
+        primaries: number of primaries that had answered. Without any, the read knows only what was
+            written while the primaries could not be reached.
+    """
+
+    __slots__ = ("primaries",)
+
+    def __init__(self) -> None:
+        self.primaries = 0
+
+
+class Read:
+    """One read and the answers to it.
+
+    Attributes:
+        done: gets the merged state of all nodes that answered, or the error. After
+            `PlacementPassed` or `CopyRemoved` the read has to be made anew.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        key: bytes,
+        route: Route,
+        quorum: ReadQuorum,
+        notes: Notes | None = None,
+    ) -> None:
+        """Send nothing yet.
+
+        Args:
+            env: the node that coordinates.
+            key: encoded key.
+            route: the nodes to ask.
+            quorum: the answers that are needed.
+            notes: the record for the receipt, if the client wants one.
+
+        Raises:
+            QuorumError: too few nodes can be asked; definite.
+        """
+        self._tally = tally = read_tally(quorum, route.preference.sets)
+        tally.asked_all(route.slots)
+        if tally.verdict is Verdict.LOST:
+            what, needed, got = tally.shortfall(before_sending=True)
+            raise QuorumError(what, needed=needed, got=got, definite=True)
+        self._env = env
+        self._key = key
+        self._route = route
+        self._notes = notes
+        self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
+        self._began_s = env.stopwatch_s()
+        self._asked_s: dict[NodeId, float] = {}
+        self._replies: Replies = {}
+        self._copies = Copies()
+        self._incomplete: set[NodeId] = set()
+        self._fetching: set[NodeId] = set()
+        self._object_from: set[NodeId] = set()
+        self._awaits_object = True
+        self._fetch_is_late = False
+        self._object_timer: asyncio.TimerHandle | None = None
+        self._repairs = env.read_repair
+        self._repair_until_s = env.loop.time() + env.stragglers_s_max
+        self.done: asyncio.Future[Siblings] = env.loop.create_future()
+
+    def start(self) -> None:
+        """Ask all nodes; the one with the object last, as this node may answer immediately."""
+        nodes, object_from = self._stands_in_for, self._env.me
+        if object_from not in nodes or object_from in self._route.preference.newcomers:
+            object_from = next(iter(nodes))
+        if self._notes is not None:
+            for node, stands_in_for in nodes.items():
+                self._notes.asked(node, stands_in_for)
+        self._object_from.add(object_from)
+        for node in nodes:
+            if node != object_from:
+                self.ask(node)
+        self.ask(object_from)
+
+    def take_over(
+        self,
+        done: asyncio.Future[Siblings],
+        began_s: float,
+        object_from: set[NodeId],
+        answers: Mapping[NodeId, tuple[bytes, float]],
+        unasked: list[NodeId],
+    ) -> None:
+        """Instead of `start`: continue a read that has asked some of the nodes.
+
+        Args:
+            done: its result.
+            began_s: its start, by the stopwatch.
+            object_from: the nodes that were or are to be asked for the object.
+            answers: the states and clocks that it has got, and when.
+            unasked: the peers to ask now.
+        """
+        self._asked_s = dict.fromkeys(unasked, self._began_s)
+        self._repair_until_s -= self._began_s - began_s
+        self.done, self._began_s, self._object_from = done, began_s, object_from
+        for node in unasked:
+            self.ask(node)
+        for node, (data, came_s) in answers.items():
+            self._count(node, Held(data), came_s)
+        self._advance()
+
+    def ask(self, node: NodeId) -> None:
+        """Send a node its request."""
+        self._send(node, self.on_reply, whole=node in self._object_from)
+
+    def _send(self, node: NodeId, on_reply: OnReply, *, whole: bool) -> None:
+        stands_in_for = self._stands_in_for[node] or ""
+        request = ReplicaGet(self._key, stands_in_for, not whole, self._route.epoch)
+        self._env.send(node, request, self._env.replica_timeout_s, on_reply)
+
+    def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        """Handle the answer of a node; called once for each."""
+        self._count(node, reply, self._env.stopwatch_s())
+        self._advance()
+
+    def _count(self, node: NodeId, reply: Reply | DynamoError, came_s: float) -> None:
+        place = self._stands_in_for[node] or node
+        whole = node in self._object_from
+        if whole:
+            self._awaits_object = False
+        clock = self._record(node, reply, whole=whole)
+        if type(reply) is Held and reply.may_lack:
+            self._incomplete.add(node)
+        if clock is None or node in self._incomplete:
+            self._tally.failed(primary=place == node, place=place)
+        elif clock == MISSING:
+            self._tally.missing(primary=place == node, place=place)
+        else:
+            self._tally.found(primary=place == node, place=place)
+        self._replies[node] = reply if clock is None else clock, came_s
+        if self._notes is None:
+            return
+        if clock is None:
+            self._notes.failed(node, reply)
+        else:
+            self._notes.held(node, clock)
+
+    def _record(self, node: NodeId, reply: Reply | DynamoError, *, whole: bool) -> bytes | None:
+        """Record what `node` holds. Returns its clock, or None if it failed."""
+        if type(reply) is not Held:
+            if is_passed(reply):
+                self._begin_anew()
+            return None
+        if reply.data == MISSING and node in self._route.preference.newcomers:
+            return MISSING
+        try:
+            self._copies.add(node, reply.data, whole=whole)
+        except CodecError as error:
+            log.error("a replica's answer does not decode", extra={"peer": node, "why": str(error)})
+            return None
+        return self._copies.clocks[node]
+
+    def _begin_anew(self) -> None:
+        """The replicas of the key have changed, so no answer to this read counts."""
+        self._repairs = False
+        if not self.done.done():
+            self.done.set_exception(PlacementPassed("the placement has changed"))
+
+    def _advance(self) -> None:
+        """Resolve `done` if the tally is decided, and repair primaries after the last answer."""
+        if not self.done.done():
+            verdict = self._tally.verdict
+            if verdict is Verdict.MET:
+                known = self._merged()
+                if known is not None:
+                    if self._notes is not None:
+                        self._notes.met()
+                        self._notes.of_version(clock_of(encode_siblings(known)))
+                    self.done.set_result(known)
+            elif verdict is Verdict.LOST:
+                self._give_up()
+        if self._repairs and self._copies.differ and self._tally.settled:
+            self._repair_primaries()
+
+    def _give_up(self) -> None:
+        if self._tally.only_not_found:
+            self.done.set_result(EMPTY)
+            return
+        if self._tally.may_be_not_found:
+            known = self._merged()
+            if known is None:
+                return
+            if not len(known) or only_tombstones(encode_siblings(known)):
+                if self._tally.settled:
+                    self.done.set_result(EMPTY)
+                return
+        what, needed, got = self._tally.shortfall()
+        self.done.set_exception(QuorumError(what, needed=needed, got=got, definite=True))
+
+    def _merged(self) -> Siblings | None:
+        """The merged state of all nodes that answered; None if an object must come first."""
+        merged = self._copies.merged()
+        if isinstance(merged, Siblings):
+            return merged
+        if self._object_timer is None:
+            self._object_timer = self._env.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
+        if not self._awaits_object:
+            nodes = self._copies.equal_to(merged) if self._fetch_is_late else merged
+            self._fetch([node for node in nodes if node not in self._fetching])
+        return None
+
+    def _stop_waiting(self) -> None:
+        self._awaits_object = False
+        self._fetch_is_late = bool(self._fetching)
+        self._advance()
+
+    def _fetch(self, nodes: list[NodeId]) -> None:
+        self._fetching.update(nodes)  # all first, as this node may answer immediately
+        for node in nodes:
+            self._env.counters.objects_fetched += 1
+            if self._notes is not None:
+                self._notes.fetches()
+            self._send(node, self._on_fetched, whole=True)
+
+    def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        self._fetching.discard(node)
+        clock = self._record(node, reply, whole=True)
+        if clock == MISSING and not self.done.done():
+            self.done.set_exception(CopyRemoved())
+        if not clock:
+            del self._copies.clocks[node]
+            self._replies[node] = reply, self._env.stopwatch_s()
+            if node not in self._incomplete:
+                place = self._stands_in_for[node] or node
+                self._tally.retracted(primary=place == node, place=place)
+        if self._notes is not None:
+            self._notes.fetched(node, self._copies.clocks.get(node), reply)
+        self._advance()
+
+    def _repair_primaries(self) -> None:
+        """Send the merged state to each primary that is behind."""
+        if self._fetching or (known := self._merged()) is None:
+            return
+        self._repairs = False
+        if self._env.loop.time() <= self._repair_until_s:
+            slots, clocks = self._route.slots, self._copies.clocks
+            repair_primaries(self._env, self._key, known, slots, clocks, self._notes)
+
+    def primaries(self) -> int:
+        """The number of primaries that have answered from a complete copy of the partition."""
+        lacking = self._incomplete.union(self._route.preference.newcomers)
+        return sum(
+            self._stands_in_for[node] is None and node not in lacking
+            for node in self._copies.clocks
+        )
+
+    def account(self) -> Account:
+        """What the nodes have answered so far."""
+        slots = self._route.slots
+        return untraced_account(self._env.me, self._began_s, slots, self._asked_s, self._replies)
+
+    def expire(self) -> None:
+        """The deadline of the request has passed."""
+        if not self.done.done():
+            self.done.set_exception(DeadlineExceeded(definite=True))

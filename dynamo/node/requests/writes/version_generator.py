@@ -1,0 +1,200 @@
+"""Makes the new state of a key for each write that this node coordinates.
+
+Usually the new state continues from the node's own copy of the key. A detached write
+(`detached_actors.py`) continues from no copy. It is for nodes that hold none, and for a while after
+the own copy failed to store something: a dot that follows a state that may be lost needs a new
+actor (`core/actors.py`), and while a disk is full, each write would add a clock entry that stays
+forever.
+
+In both cases the limits for siblings are checked. What the write replaces follows from the bucket's
+policy and everything that this node holds of the key: its own copy and its hints.
+"""
+
+import logging
+import math
+from collections.abc import Callable
+
+from dynamo.core.codec import encode_siblings
+from dynamo.core.conflicts import apply_policy, state_after_write
+from dynamo.core.ids import Actor, decode_key
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Siblings
+from dynamo.errors import BadRequest, StorageError
+from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.writes.detached_actors import DetachedActors
+from dynamo.storage.engine import OnCommit
+from dynamo.storage.objects import ObjectStore
+
+log = logging.getLogger(__name__)
+
+OBJECT_BYTES_LARGE = 5 * 2**20
+SIBLINGS_MANY = 25
+"""Writes of larger objects, or with more siblings, are logged as in Riak, because each read returns
+and each replica sends all of it."""
+
+PAUSE_S_MIN = 1.0
+PAUSE_S_MAX = 300.0
+"""How long the own copy is not written after a failure. Doubles with each further failure."""
+
+
+class VersionGenerator:
+    """Makes the states of the writes that this node coordinates."""
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        random_bytes: Callable[[int], bytes],
+        clock_s: Callable[[], float],
+        *,
+        known: Callable[[bytes], Siblings],
+        siblings_max: int,
+        siblings_bytes_max: int,
+        on_detached: Callable[[bytes], None],
+        is_hinted: Callable[[bytes], bool] = lambda _key: False,
+    ) -> None:
+        """Write nothing yet.
+
+        Args:
+            objects: the own copies.
+            random_bytes: returns the given number of random bytes, for actors.
+            clock_s: the loop's clock.
+            known: returns everything that this node holds of an encoded key, including hints.
+            siblings_max: limit for the number of siblings of a key.
+            siblings_bytes_max: limit for the total size of the siblings of a key.
+            on_detached: called with the encoded key of each detached write.
+            is_hinted: tells whether this node has a hint of an encoded key.
+        """
+        self._objects = objects
+        self._on_detached = on_detached
+        self._detached = DetachedActors(random_bytes)
+        self._clock_s = clock_s
+        self._known = known
+        self._is_hinted = is_hinted
+        self._siblings_max = siblings_max
+        self._siblings_bytes_max = siblings_bytes_max
+        self._paused_until_s = -math.inf
+        self._pause_s = PAUSE_S_MIN
+
+    def from_own_copy(self, put: ClientWrite, on_stored: OnCommit) -> bytes | None:
+        """Write to the own copy. Returns the encoded state to send to the other replicas.
+
+        Returns None if the own copy cannot be written now; `on_stored` is not called then.
+
+        Raises:
+            BadRequest: the key would have too many siblings, or too large ones.
+            Overloaded: too many writes wait for the disk.
+        """
+        if self._clock_s() < self._paused_until_s:
+            return None
+
+        def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
+            value, context = put.value, put.context
+            # A hint may have more than the own copy: that was damaged, or this node stood in.
+            if put.conflicts is not Conflicts.SIBLINGS and self._is_hinted(put.key):
+                value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
+            after = state_after_write(state, actor, floor, value, context, put.conflicts)
+            self._check_size(put, state, after)
+            return after
+
+        def stored(error: StorageError | None) -> None:
+            self._update_pause(failed=error is not None)
+            on_stored(error)
+
+        try:
+            encoded = self._objects.write(put.key, update, stored)
+        except StorageError as error:
+            log.error("own copy cannot be read", extra={"reason": str(error)})
+            return None
+        self._detached.forget(put.key)
+        return encoded
+
+    def detached(self, put: ClientWrite, check: Callable[[bytes], None]) -> bytes:
+        """Make a detached write. Returns its encoded state, including earlier detached writes.
+
+        Args:
+            put: the write.
+            check: called with the encoded state; if it raises, the write is not made.
+
+        Raises:
+            BadRequest: the key would have too many siblings, or too large ones.
+            DynamoError: raised by `check`.
+        """
+        self._on_detached(put.key)
+        encoded = b""
+        known = self._known(put.key)
+        value, context = apply_policy(known, put.value, put.context, put.conflicts)
+
+        def update(state: Siblings, actor: Actor) -> Siblings:
+            after = state.write(actor, value, context, 0)
+            self._check_size(put, known, known.merge(after))
+            nonlocal encoded
+            encoded = encode_siblings(after)
+            check(encoded)
+            return after
+
+        replaces_all = put.conflicts is not Conflicts.SIBLINGS
+        self._detached.write(put.key, update, replaces_all=replaces_all)
+        return encoded
+
+    def take_back(self, key: bytes, state: bytes) -> bool:
+        """Drop a detached write that no node stored. Returns False if a node may have stored it.
+
+        Args:
+            key: encoded.
+            state: the result of `detached`.
+        """
+        return self._detached.take_back(key, state)
+
+    def forget(self, key: bytes) -> None:
+        """Drop the detached writes of this key, because they may have been replaced elsewhere."""
+        self._detached.forget(key)
+
+    def has_detached(self) -> bool:
+        """Whether there are detached writes that may be sent again."""
+        return len(self._detached) > 0
+
+    def on_return(self) -> None:
+        """A node that could not be reached returned."""
+        self._detached.forget_all()
+
+    def _update_pause(self, *, failed: bool) -> None:
+        if failed:
+            self._paused_until_s = self._clock_s() + self._pause_s
+            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        else:
+            self._pause_s = PAUSE_S_MIN
+
+    def _check_size(self, put: ClientWrite, state: Siblings, after: Siblings) -> None:
+        siblings = len(after)
+        size = len(put.value)
+        if siblings > 1:
+            size = _size(after)
+            self._check_siblings(state, siblings, size)
+        if size >= OBJECT_BYTES_LARGE or siblings >= SIBLINGS_MANY > len(state):
+            key = decode_key(put.key)
+            log.warning(
+                "an object is large",
+                extra={
+                    "bucket": f"{key.bucket!r:.80}",
+                    "key": f"{key.key!r:.80}",
+                    "bytes": size,
+                    "siblings": siblings,
+                },
+            )
+
+    def _check_siblings(self, state: Siblings, siblings: int, size: int) -> None:
+        """Refuse writes that exceed the limits, unless they reduce what already exceeds them."""
+        if siblings > max(self._siblings_max, len(state)):
+            raise BadRequest(
+                f"the key has {len(state)} siblings, the most is {self._siblings_max};"
+                " read it and write with its context"
+            )
+        if size > self._siblings_bytes_max and size > _size(state):
+            raise BadRequest(
+                f"the key's siblings would have {size} bytes, the most is"
+                f" {self._siblings_bytes_max}; read it and write with its context"
+            )
+
+
+def _size(state: Siblings) -> int:
+    return sum(len(value) for _, value in state.dots())

@@ -1,0 +1,228 @@
+"""Finds the coordinator of each write, and makes those writes for which it is this node.
+
+A write is coordinated by a primary of its key, because its new version continues from the primary's
+copy; other nodes forward it to one. If no primary can be reached, the node that received the write
+coordinates it under a new actor (`version_generator.py`).
+"""
+
+from collections.abc import Awaitable, Callable
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import (
+    encode_siblings,
+)
+from dynamo.core.ids import Key, NodeId, encode_key
+from dynamo.core.joint_quorum import write_tally
+from dynamo.core.quorum import Verdict, WriteQuorum
+from dynamo.core.receipts import encode_receipt
+from dynamo.core.siblings import Context, Heads, Siblings
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    PlacementPassed,
+)
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.environment import Environment, catch_up
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.write import Write, too_few_nodes
+from dynamo.rpc.messages import PutDone
+
+
+class Writer:
+    """Coordinates or forwards writes."""
+
+    def __init__(
+        self,
+        env: Environment,
+        view: ClusterView,
+        versions: VersionGenerator,
+        replica: Replica,
+        contexts: WholeContexts,
+        epochs: Epochs,
+        read_back: Callable[[ClientWrite], Awaitable[Siblings]],
+        state_bytes_max: int,
+    ) -> None:
+        self._env = env
+        self._view = view
+        self._versions = versions
+        self._replica = replica
+        self._contexts = contexts
+        self._epochs = epochs
+        self._clock_s = env.loop.time
+        self._state_bytes_max = state_bytes_max
+        self._forwarding = Forwarding(
+            env.me, epochs, read_back, env.counters, env.loop.time, env.stopwatch_s
+        )
+
+    def write(self, put: ClientWrite) -> Awaitable[Written]:
+        """Coordinate here if this node is a primary, otherwise at a primary that accepts.
+
+        The result must be awaited at once. For errors see `Coordinator.put`.
+        """
+        if len(put.value) > self._state_bytes_max and self._view.peers():
+            raise BadRequest(
+                f"the object has {len(put.value)} bytes, the most that can be sent between nodes is"
+                f" {self._state_bytes_max}"
+            )
+        route = self._route_of(put)
+        if route.is_coordinator(self._view.me):
+            return self._coordinate(put, route)
+        return self._forward(put, route)
+
+    def check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
+        """Check that enough nodes can be reached for a write, if this node would coordinate it.
+
+        Writes that would be forwarded are not checked, because the other node may reach more.
+
+        Raises:
+            QuorumError: too few nodes can be reached; definite.
+        """
+        route = self._view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
+        if _coordinators(route) and not route.is_coordinator(self._view.me):
+            return
+        tally = write_tally(quorum, route.preference.sets)
+        tally.asked_all(route.slots)
+        if tally.verdict is Verdict.LOST:
+            if trace is not None:
+                trace.begin_write(self._view.me)
+            raise too_few_nodes(tally)
+
+    async def forwarded(self, put: ClientWrite) -> PutDone:
+        """Coordinate a write that a peer forwarded.
+
+        Raises:
+            DynamoError: as for `Coordinator.put`.
+        """
+        trace, deadline_s = put.trace, put.deadline_s
+        try:
+            done = await self._coordinate(put, self._route_of(put))
+        except DynamoError as error:
+            if trace is not None:
+                await self._wait_for_receipt(trace, deadline_s)
+                trace.attach_to(error)
+            raise
+        receipt = ""
+        if trace is not None:
+            await self._wait_for_receipt(trace, deadline_s)
+            receipt = encode_receipt(trace.receipt())
+        state = encode_siblings(done.state) if done.state else b""
+        return PutDone(done.acks, state if len(state) <= self._state_bytes_max else b"", receipt)
+
+    async def _wait_for_receipt(self, trace: Trace, deadline_s: float) -> None:
+        """Wait for the missing answers of a forwarded write's receipt.
+
+        Waits at most half of the remaining time. If the answer came too late for the node that
+        forwarded the write, a stored write would be reported as unknown.
+        """
+        now_s = self._clock_s()
+        await trace.whole(now_s + max(deadline_s - now_s, 0.0) / 2)
+
+    def _route_of(self, put: ClientWrite) -> Route:
+        return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
+
+    async def _forward(self, put: ClientWrite, route: Route) -> Written:
+        while True:
+            try:
+                done = await self._forwarding.to_one_of(_coordinators(route), put, route.epoch)
+            except PlacementPassed:  # nothing was stored
+                await catch_up(self._epochs, route, put.deadline_s)
+                is_last_resort = False
+            else:
+                if done is not None:
+                    return done
+                is_last_resort = route.epoch == self._view.ring.epoch
+            route = self._route_of(put)  # other nodes may be reachable now
+            if is_last_resort or route.is_coordinator(self._view.me):
+                return await self._coordinate(put, route)
+
+    async def _coordinate(self, put: ClientWrite, route: Route) -> Written:
+        if isinstance(put.context, Heads):
+            put.context = await self._whole_context(put, put.context, route)
+            route = self._route_of(put)  # other nodes may be reachable now
+        env, now_s = self._env, self._clock_s()
+        if now_s >= put.deadline_s:
+            raise DeadlineExceeded(definite=True)  # nothing was sent
+        sends_until_s = now_s + env.stragglers_s_max
+        write = self._write(put, route, sends_until_s)
+        state = self._start(put, route, write)
+        is_first = True
+        try:
+            while True:
+                env.deadlines.add(write, put.deadline_s)
+                try:
+                    await write.done
+                    break
+                except PlacementPassed:
+                    is_first = False
+                finally:
+                    env.deadlines.remove(write)
+                # The replicas have changed. The new ones get the same state, with the same dot.
+                await catch_up(self._epochs, route, min(put.deadline_s, sends_until_s))
+                route = self._route_of(put)
+                write = self._write(put, route, sends_until_s)
+                write.start(state, stored_by=None)
+        except DynamoError as error:
+            is_nowhere = is_first and error.definite
+            error.definite = is_nowhere and self._versions.take_back(put.key, state)
+            raise
+        if put.trace is not None:
+            put.trace.write_is_met()
+        acks = write.acks
+        return Written(acks, readable(state, env.me, acks) if put.return_state else None)
+
+    def _write(self, put: ClientWrite, route: Route, sends_until_s: float) -> Write:
+        """A write with one placement.
+
+        Raises:
+            QuorumError: too few nodes can be asked; definite.
+        """
+        write = Write(
+            self._env,
+            put.key,
+            route,
+            put.quorum,
+            self._stand_ins,
+            self._replica.check_room,
+            sends_until_s,
+            None if put.trace is None else put.trace.begin_write(self._view.me),
+        )
+        put.account = write.account
+        return write
+
+    def _start(self, put: ClientWrite, route: Route, write: Write) -> bytes:
+        """Give the write its dot, and send it. Returns the encoded state."""
+        me = self._view.me
+
+        def stored(error: DynamoError | None) -> None:
+            write.on_reply(me, self._replica.outcome(error))
+
+        state = self._versions.from_own_copy(put, stored) if route.is_coordinator(me) else None
+        if state is not None:
+            write.start(state, stored_by=me)
+        else:
+            state = self._versions.detached(put, write.check)
+            write.start(state, stored_by=None)
+        return state
+
+    async def _whole_context(self, put: ClientWrite, heads: Heads, route: Route) -> Context:
+        timeout_s = min(self._env.replica_timeout_s, max(put.deadline_s - self._clock_s(), 0.0))
+        return await self._contexts.whole(put.key, heads, route.slots, timeout_s)
+
+    def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
+        if not quorum.sloppy:
+            return []
+        reachable = self._view.reachable
+        stand_ins = self._view.preference_list(key, quorum.n).stand_ins
+        return [node for node in stand_ins if node in reachable]
+
+
+def _coordinators(route: Route) -> list[NodeId]:
+    """The nodes that can coordinate a write from their own copies."""
+    return [node for node, _ in route.slots if route.is_coordinator(node)]

@@ -1,0 +1,1 @@
+"""Compares replicas by digests and copies what differs: anti-entropy, moves, orphans."""

@@ -1,0 +1,303 @@
+"""Anti-entropy: compares this node's data with its peers', and repairs differences (Dynamo 4.7).
+
+At an interval, and immediately after a node returns or a move ends, this node compares its
+hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
+key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
+that hints and read repair have missed, and restores keys whose records are damaged or lost.
+
+A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
+which it arrives. Forgetting deleted keys relies on this: no old state may be kept in memory.
+"""
+
+import asyncio
+import contextlib
+import logging
+import random
+from collections.abc import Callable, Mapping, Sequence
+
+from dynamo.core.codec import clock_of, decode_clock
+from dynamo.core.ids import NodeId
+from dynamo.core.siblings import Clock
+from dynamo.errors import (
+    CodecError,
+    Corrupted,
+    DynamoError,
+    Overloaded,
+    PeerError,
+    ProtocolError,
+    StorageError,
+)
+from dynamo.node.calls import Send, call, give, held_clock
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.pacing import Pacer
+from dynamo.node.part import Job, Part
+from dynamo.node.stats import Counters
+from dynamo.node.sync.comparison import ANY_N, Ask, Comparison, Difference, TreeAnswers
+from dynamo.node.sync.pulling import Pulling
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages import (
+    Held,
+    ListTreeKeys,
+    ReadTrees,
+    ReplicaGet,
+    Reply,
+    TreeDigests,
+)
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.trees import Trees
+
+log = logging.getLogger(__name__)
+
+KEYS_AT_ONCE = 16
+"""Number of keys that are repaired at the same time."""
+
+KEYS_MAX = 10_000
+"""Maximum number of keys in one exchange. The rest is done after exchanges with the other peers."""
+
+EXCHANGE_S_MAX = 60.0
+"""Time limit for one exchange, so that the other peers get their turn even at the slowest pace."""
+
+
+class AntiEntropy(Part):
+    """Compares this node with its peers.
+
+    Attributes:
+        on_whole: called with a peer after all shared keys were compared and repaired.
+        is_urgent: tells whether every epoch makes all peers due, as during a refill.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        trees: Trees,
+        answers: TreeAnswers,
+        objects: ObjectStore,
+        pulling: Pulling,
+        send: Send,
+        pacer: Pacer,
+        counters: Counters,
+        rng: random.Random,
+        *,
+        is_serving: Callable[[], bool],
+        interval_s: float,
+        call_timeout_s: float,
+    ) -> None:
+        self.on_whole: list[Callable[[NodeId], None]] = []
+        self.is_urgent: Callable[[], bool] = lambda: False
+        self._view = view
+        self._trees = trees
+        self._answers = answers
+        self._objects = objects
+        self._pulling = pulling
+        self._send = send
+        self._pacer = pacer
+        self._counters = counters
+        self._rng = rng
+        self._is_serving = is_serving
+        self._interval_s = interval_s
+        self._call_timeout_s = call_timeout_s
+        self._wake = asyncio.Event()
+        self._reachable: set[NodeId] = set()
+        self._due: list[NodeId] = []
+        self._last_peer = NodeId("")
+        view.on_return.append(self._wake.set)
+        view.on_placement.append(self._on_placement)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"anti-entropy": self.step}
+
+    # -- when ------------------------------------------------------------------------------------
+
+    async def step(self) -> None:
+        """Exchange with the next peer. If no other is due, wait for the interval or an event."""
+        self._wake.clear()
+        self._add_returned()
+        if self._is_serving():
+            peer = self._next_peer()
+            if peer is not None and await self.exchange(peer):
+                self._due.append(peer)
+        if not self._due or not self._is_serving():
+            await woken(self._wake, self._interval_s)
+
+    def _on_placement(self) -> None:
+        if self._view.placement.targets and self._reachable and not self.is_urgent():
+            return  # a move has many epochs, and compares what moves by itself
+        self._reachable.clear()
+        self._wake.set()
+
+    def _add_returned(self) -> None:
+        """Nodes that returned are due immediately; after a move, all nodes are."""
+        reachable = self._view.reachable & self._view.partners()
+        self._due += sorted(reachable - self._reachable - set(self._due))
+        self._reachable = reachable
+
+    def _next_peer(self) -> NodeId | None:
+        while self._due:
+            peer = self._due.pop(0)
+            if peer in self._view.reachable:
+                return peer
+        peers = sorted(self._view.reachable & self._view.partners())
+        later = [peer for peer in peers if peer > self._last_peer]
+        self._last_peer = next(iter(later or peers), self._view.me)
+        return self._last_peer if peers else None
+
+    # -- exchanges -------------------------------------------------------------------------------
+
+    async def exchange(self, peer: NodeId) -> bool:
+        """Compare with a peer, and repair differences on both sides.
+
+        Returns:
+            Whether some differences were left for another exchange.
+        """
+        try:
+            async with asyncio.timeout(EXCHANGE_S_MAX):
+                left = await self._exchange(peer)
+        except TimeoutError:
+            return True
+        except DynamoError as error:
+            self._counters.exchanges_failed += 1
+            log.info("an exchange ended early", extra={"peer": peer, "reason": str(error)})
+            return False
+        self._counters.exchanges += 1
+        return left
+
+    async def _exchange(self, peer: NodeId) -> bool:
+        ring = self._view.ring
+        room = KEYS_MAX
+        is_whole = True
+        waiting = set(self._trees.ns()) or {ANY_N}
+        compared: set[int] = set()
+        while waiting:
+            n = min(waiting)
+            compared.add(n)
+            comparison = self.comparison(peer, n)
+            pages = comparison.differences()
+            async with contextlib.aclosing(pages):
+                async for page in pages:
+                    is_whole &= await self._repair_all(peer, page)
+                    room -= len(page)
+                    if room <= 0:
+                        return True
+            is_whole &= comparison.is_whole
+            waiting = (waiting | comparison.ns) - compared
+        if is_whole and ring is self._view.ring:
+            for callback in self.on_whole:
+                callback(peer)
+        return False
+
+    def comparison(self, peer: NodeId, n: int) -> Comparison:
+        """A comparison with a peer, over the keys with n replicas."""
+        return Comparison(
+            self._ask_myself,
+            self._asks(peer),
+            n,
+            self._answers.shared_with(peer, n),
+            partitions_in_all=self._view.ring.partitions,
+            place=self._trees.index.place,
+            turn=self._rng.randrange(2**32),
+            admit=self._pacer.admit,
+            epoch=self._view.ring.epoch,
+        )
+
+    async def _ask_myself(self, request: ReadTrees | ListTreeKeys) -> Reply:
+        if isinstance(request, ReadTrees):
+            return self._answers.digests(request)
+        return self._answers.list_keys(request)
+
+    def _asks(self, peer: NodeId) -> Ask:
+        async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
+            reply = await call(self._send, peer, request, self._call_timeout_s)
+            if isinstance(reply, TreeDigests):
+                self._counters.exchange_hashes_in += len(reply.digests)
+            return reply
+
+        return ask
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> bool:
+        """Repair all keys that can be repaired. Returns whether these are all.
+
+        Raises:
+            PeerError: the peer is lost.
+            Overloaded: the peer or this node is overloaded.
+        """
+        all_repaired = True
+        # What a node lost with its disk comes in pages. If a key fails, each is tried by itself.
+        with contextlib.suppress(CodecError, Overloaded, StorageError):
+            lacking = [difference.key for difference in differences if not difference.ours]
+            await self._pull(peer, lacking)
+            self._counters.exchange_keys_compared += len(lacking)
+            differences = [difference for difference in differences if difference.ours]
+        for start in range(0, len(differences), KEYS_AT_ONCE):
+            batch = differences[start : start + KEYS_AT_ONCE]
+            await self._pacer.admit(len(batch))
+            self._counters.exchange_keys_compared += len(batch)
+            outcomes = await asyncio.gather(
+                *(self._repair(peer, difference) for difference in batch), return_exceptions=True
+            )
+            for outcome in outcomes:
+                if isinstance(outcome, PeerError | Overloaded):
+                    raise outcome
+                if isinstance(outcome, DynamoError):
+                    all_repaired = False
+                    self._counters.exchange_keys_failed += 1
+                    _log_failure(peer, outcome)
+                elif isinstance(outcome, BaseException):
+                    raise outcome
+        return all_repaired
+
+    async def _repair(self, peer: NodeId, difference: Difference) -> None:
+        """Send each side what it lacks of a key.
+
+        Raises:
+            DynamoError: the peer or the disk failed.
+        """
+        key = difference.key
+        if not difference.theirs:
+            await self._push(peer, key)
+        elif not difference.ours:
+            await self._pull(peer, [key])
+        else:
+            theirs, ours = await self._clock_at(peer, key), self._clock(key)
+            lacking, ahead = not ours.covers(theirs), not theirs.covers(ours)
+            if lacking:
+                await self._pull(peer, [key])
+            if ahead:
+                await self._push(peer, key)
+            if not lacking and not ahead:
+                # The key was probably being written. Otherwise an index entry is wrong: here, or on
+                # the other side, which will notice when it compares.
+                self._trees.check_later(key, self._objects.get(key))
+
+    def _clock(self, key: bytes) -> Clock:
+        state = self._objects.get(key)
+        return Clock(entries={}) if state is None else decode_clock(clock_of(state))
+
+    async def _clock_at(self, peer: NodeId, key: bytes) -> Clock:
+        asked = ReplicaGet(key, "", True)
+        try:
+            held = await call(self._send, peer, asked, self._call_timeout_s)
+        except Corrupted:  # the record is damaged there, so the peer lacks everything
+            return Clock(entries={})
+        if not isinstance(held, Held):
+            raise ProtocolError("no answer to a read")
+        return held_clock(held.data)
+
+    async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:
+        pulled = await self._pulling.pull(peer, keys)
+        self._counters.exchange_keys_pulled += pulled
+
+    async def _push(self, peer: NodeId, key: bytes) -> None:
+        state = self._objects.get(key)
+        if state is None:
+            return
+        await give(self._send, peer, key, state, self._call_timeout_s)
+        self._counters.exchange_keys_pushed += 1
+
+
+def _log_failure(peer: NodeId, error: DynamoError) -> None:
+    if isinstance(error, CodecError):
+        log.error("a replica's answer does not decode", extra={"peer": peer, "reason": str(error)})
+    else:
+        log.debug("a key was not repaired", extra={"peer": peer, "reason": str(error)})

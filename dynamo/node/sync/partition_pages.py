@@ -1,0 +1,75 @@
+"""Tells the new replicas of a partition what this node holds of it (`new_replicas.py`)."""
+
+from functools import reduce
+from operator import xor
+from typing import Final
+
+from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
+from dynamo.node.pacing import Pacer
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages import ListPartition, PartitionPage
+from dynamo.storage.trees import Trees
+
+PAGE_KEYS_MAX: Final = 256
+"""To list or compare so many takes the event loop about 1 ms, one unit of the pacer."""
+
+
+class Inventory(Part):
+    """Lists the keys of a partition with their digests."""
+
+    def __init__(self, trees: Trees, pacer: Pacer, *, partitions: int, page_bytes_max: int) -> None:
+        self._trees = trees
+        self._pacer = pacer
+        self._partitions = partitions
+        self._page_bytes_max = page_bytes_max
+
+    def handlers(self) -> Handlers:
+        return {ListPartition: self._on_list}
+
+    def _on_list(self, request: ListPartition, asked: Asked) -> None:
+        """`Epochs.check` has seen to it that this node refuses writes from before the move."""
+        if not 0 <= request.partition < self._partitions:
+            raise BadRequest(f"there is no partition {request.partition}")
+
+        def respond(error: StorageError | None) -> None:
+            try:
+                asked.respond(self._page(request) if error is None else to_failed(error))
+            except DynamoError as failure:
+                asked.respond(to_failed(failure))
+
+        if request.after:
+            respond(None)
+        elif root_of(self._trees, request.partition) == request.root:
+            asked.respond(PartitionPage([], [], b"", 0))
+        else:
+            # Writes that were accepted before the move are in the trees, but not in the index yet.
+            self._trees.barrier(respond)
+
+    def _page(self, request: ListPartition) -> PartitionPage:
+        entries, more = self._trees.index.page(request.partition, request.after, PAGE_KEYS_MAX)
+        keys, digests, last, size_bytes = [], [], b"", 0
+        for place, key, digest in entries:
+            if key is None or digest is None:
+                self._trees.doubt([request.partition])
+                raise NotReady(f"the index of partition {request.partition} is being repaired")
+            keys.append(key)
+            digests.append(digest)
+            last, size_bytes = place, size_bytes + len(key)
+            if size_bytes > self._page_bytes_max // 2:
+                more = True
+                break
+        pause_ms = self._pacer.charge_ms(len(keys) / PAGE_KEYS_MAX)
+        return PartitionPage(keys, digests, last if more else b"", pause_ms)
+
+
+def root_of(trees: Trees, partition: int) -> int:
+    """The digest of all keys of a partition, including writes on their way to the disk.
+
+    Raises:
+        NotReady: its trees are not loaded.
+    """
+    loaded = trees.trees_of(partition)
+    if loaded is None:
+        raise NotReady("the hash trees are being loaded")
+    return reduce(xor, (tree.root for tree in loaded.values()), 0)

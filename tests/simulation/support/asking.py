@@ -1,0 +1,117 @@
+"""Reading and writing at one node of a simulated cluster, and what a client is shown."""
+
+import copy
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from dynamo.core.conflicts import visible_values
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.siblings import Context, Siblings
+from dynamo.core.values import Value
+from dynamo.node.node import Node
+from dynamo.node.requests.coordinator import Written
+from tests.simulation.support.world import World
+
+BUCKET = b"b"
+"""What the one bucket of each type is called."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Seen:
+    """What a client was shown of a key; tombstones are in the context alone."""
+
+    values: frozenset[str]
+    context: Context
+
+
+def seen_in(state: Siblings) -> Seen:
+    """What a client is shown of a state, in a bucket that keeps siblings."""
+    return Seen(values=shown_in(state, Conflicts.SIBLINGS), context=state.context())
+
+
+def shown_in(state: Siblings, conflicts: Conflicts) -> frozenset[str]:
+    """The values that a client is shown of a state."""
+    return frozenset(
+        value.body.decode().rstrip()
+        for _, value in visible_values(state, conflicts)
+        if not value.deleted
+    )
+
+
+def key_of(name: str) -> Key:
+    """The key that is called NAME, or TYPE/NAME if its bucket has a type."""
+    bucket_type, _, key = name.rpartition("/")
+    return Key(bucket_type.encode() or DEFAULT_BUCKET_TYPE, BUCKET, key.encode())
+
+
+async def put(
+    world: World,
+    at: str,
+    key: Key,
+    text: str,
+    quorum: WriteQuorum,
+    *,
+    context: Context | None = None,
+    conflicts: Conflicts = Conflicts.SIBLINGS,
+    bytes_min: int = 0,
+    timeout_s: float = 10.0,
+    return_state: bool = False,
+) -> Written:
+    """Write at a node; raises what the node raises, or `ProcessDied`.
+
+    A text of fewer bytes than `bytes_min` is filled up with spaces, which nobody is shown.
+    """
+    body = text.encode().ljust(bytes_min)
+    return await world.call(
+        at,
+        lambda node: node.coordinator.put(
+            key,
+            Value(body=body, modified_at_ms=node.wall_ms()),
+            context,
+            quorum,
+            conflicts,
+            timeout_s=timeout_s,
+            return_state=return_state,
+        ),
+    )
+
+
+async def get(
+    world: World, at: str, key: Key, quorum: ReadQuorum, *, timeout_s: float = 10.0
+) -> Siblings:
+    """Read at a node; raises what the node raises, or `ProcessDied`."""
+    return await world.call(at, lambda node: node.coordinator.get(key, quorum, timeout_s=timeout_s))
+
+
+async def delete(
+    world: World,
+    at: str,
+    key: Key,
+    read: ReadQuorum,
+    write: WriteQuorum,
+    *,
+    context: Context | None = None,
+    conflicts: Conflicts = Conflicts.SIBLINGS,
+    timeout_s: float = 10.0,
+    overhear: Callable[[Siblings], None] = lambda state: None,
+) -> bool:
+    """Delete at a node; raises what the node raises, or `ProcessDied`.
+
+    Without a context the node reads before it deletes, and tells nobody what it found. The checks
+    must know what a delete covers, so `overhear` is called with it.
+    """
+
+    async def deleted(node: Node) -> bool:
+        coordinator = copy.copy(node.coordinator)
+
+        async def get(key: Key, quorum: ReadQuorum, **how: Any) -> Siblings:
+            state = await node.coordinator.get(key, quorum, **how)
+            overhear(state)
+            return state
+
+        coordinator.get = get  # type: ignore[method-assign]
+        return await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
+
+    return await world.call(at, deleted)

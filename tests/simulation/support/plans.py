@@ -1,0 +1,253 @@
+"""What a seed of the swarm draws: a cluster, its buckets, clients, and a few kinds of trouble.
+
+Losses. A wipe, a lying disk or a rotten record takes away copies that were acknowledged, which no
+store survives if it takes all of them. So one machine at most loses things in a world, and of its
+writes only those are held to be acknowledged that had two nodes: of two copies on distinct machines
+one is on a machine that loses nothing. That stays so while copies travel: a stand-in drops a hint
+only when its target has it, or two others have, and both copies of a write never travel to one
+machine, as each stand-in stands for another primary. What one machine alone acknowledged may be
+lost, and is judged as of unknown outcome; so may what somebody read, hence reads do not make a
+value stay there.
+"""
+
+import random
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.ids import NodeId
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.support.links import Weather
+from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
+from tests.simulation.support.operators import Changes
+from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
+from tests.simulation.support.workload import CHANGING, Mix
+from tests.simulation.support.world import Options
+
+POLICIES: Mapping[str, Mapping[str, object]] = {
+    "siblings": {"allow_mult": True},
+    "newest": {"allow_mult": False},
+    "last": {"allow_mult": False, "last_write_wins": True, "dvv_enabled": False},
+    CHANGING: {"allow_mult": True, "dvv_enabled": False},
+}
+"""Bucket types by name: how each treats what is concurrent."""
+
+SCARCE = ("siblings", "bytes", "queue")
+"""Limits that are small in some worlds: of a key's siblings, of their bytes together and so of what
+a message carries, and of what waits for the disk."""
+
+SIBLINGS_BYTES_MAX = 20_000
+FRAME_ROOM_BYTES = 12_000
+"""What a message has for all but the values of a state."""
+
+QUEUED_BYTES_MAX = 4500
+"""Three or four writes."""
+
+CLOCKS_MS = 50
+CLOCKS_FAR_MS = 60_000
+"""How far the clocks on the walls are apart, in most worlds and in some."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """What a seed draws.
+
+    Attributes:
+        options: the world.
+        n: replicas of each key at first.
+        mix: what clients do.
+        changes: what operators do.
+        troubles: what goes wrong.
+        trouble_s: how long clients and troubles go on.
+        reshapes: what is done to the members.
+    """
+
+    options: Options
+    n: int
+    mix: Mix
+    changes: Changes
+    troubles: Troubles
+    trouble_s: float
+    reshapes: Reshapes = field(default_factory=Reshapes)
+
+    @property
+    def has_losses(self) -> bool:
+        """Whether a machine may lose what was durable."""
+        return self.troubles.loser is not None
+
+
+def draw(seed: int) -> Plan:
+    """What a seed stands for. In most worlds the members change."""
+    plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
+    if rng.random() < 0.35:
+        return plan
+    kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]
+    troubles = plan.troubles
+    # A disk that goes back forgets votes and refusals, which no agreement survives.
+    faults = ["wipe" if kind == "tail" else kind for kind in troubles.kinds]
+    if plan.has_losses and rng.random() < 0.7:
+        kinds += rng.sample(DEATHS, rng.randint(1, 2))
+        if rng.random() < 0.6:
+            faults = [kind for kind in faults if kind not in LOSSES]
+    if rng.random() < 0.5:  # amid constant trouble few moves would get far
+        troubles = replace(troubles, at_once=1, pause_s=3 * troubles.pause_s)
+    reshapes = Reshapes(kinds=kinds, pause_s=rng.uniform(1.0, 4.0), aimed=rng.choice([0.3, 0.8]))
+    # A lower n_val may leave the only copy of a write on the machine that loses data.
+    if not plan.has_losses and rng.random() < 0.4:
+        reshapes = replace(reshapes, kinds=[*kinds, RESIZE])
+        plan = replace(plan, mix=replace(plan.mix, follows_n_val=True))
+    if rng.random() < 0.5:  # the smallest waves
+        settings = replace(plan.options.settings, wave_bytes_max=1)
+        plan = replace(plan, options=replace(plan.options, settings=settings))
+    return replace(plan, troubles=replace(troubles, kinds=faults), reshapes=reshapes)
+
+
+def draw_steady(seed: int) -> Plan:
+    """The same with members that stay as they are."""
+    rng = random.Random(f"{seed}/swarm")
+    nodes = rng.choice([3, 3, 4, 5, 5, 6, 7, 8, 9])
+    n = min(nodes, rng.choice([1, 2, 3, 3, 3, 3, 4, 5]))
+    has_losses = n > 1 and rng.random() < 0.3
+    names = [NodeId(f"n{number + 1}") for number in range(nodes)]
+    kinds = [kind for kind in LINKS + MACHINES + DISKS if rng.random() < 0.4] or ["kill"]
+    if has_losses:
+        kinds += rng.sample(LOSSES, rng.randint(1, len(LOSSES)))
+    policies = rng.choice([["siblings"], list(POLICIES), rng.sample(list(POLICIES), 2)])
+    w_min = 2 if has_losses else 1
+    scarce = [limit for limit in SCARCE if rng.random() < 0.12]
+    options = _options(rng, nodes, n, policies, w_min=w_min)
+    return Plan(
+        options=with_small_limits(options, scarce),
+        n=n,
+        mix=replace(
+            _mix(rng, n, policies, w_min=w_min),
+            sizes_bytes=(0, 0, 5000, 12_000, 19_000, 25_000) if "bytes" in scarce else (0,),
+        ),
+        changes=Changes(
+            bucket_types=policies if rng.random() < 0.5 else (),
+            pause_s=rng.uniform(0.5, 5.0),
+        ),
+        troubles=Troubles(
+            at_once=rng.randint(1, 3),
+            pause_s=rng.uniform(0.3, 2.0),
+            lasts_s=rng.choice([rng.uniform(0.3, 4.0), rng.uniform(4.0, 15.0)]),
+            kinds=kinds,
+            loser=rng.choice(names) if has_losses else None,
+        ),
+        trouble_s=rng.uniform(10.0, 40.0),
+    )
+
+
+def _options(
+    rng: random.Random,
+    nodes: int,
+    n: int,
+    policies: list[str],
+    *,
+    w_min: int,
+) -> Options:
+    slow_s = rng.choice([0.0005, 0.002, 0.02])
+    stragglers_s = rng.choice([1.0, 1.0, 2.0, 5.0])
+    return Options(
+        nodes=nodes,
+        seeds=rng.randint(1, nodes),
+        partitions=rng.choice([16, 16, 32]),
+        commit_s=(0.0002, rng.choice([0.002, 0.02, 0.2])),
+        clocks_ms=rng.choice([CLOCKS_MS, CLOCKS_MS, CLOCKS_MS, CLOCKS_FAR_MS]),
+        weather=Weather(
+            base_s=(0.0001, slow_s),
+            jitter_s=slow_s / 2,
+            spike_share=rng.choice([0.0, 0.002, 0.02]),
+        ),
+        cluster=ClusterConfig(
+            bucket_types={
+                policy: {
+                    **POLICIES[policy],
+                    "n_val": n,
+                    **_quorums(rng, n, w_min=w_min),
+                }
+                for policy in policies
+            },
+            stragglers_s_max=stragglers_s,
+        ),
+        settings=NodeConfig(
+            node_id=NodeId("any"),
+            data_dir=Path("any"),
+            replica_timeout_s=min(stragglers_s, rng.choice([0.3, 1.0, 2.0])),
+            heartbeat_interval_s=rng.choice([0.5, 0.5, 1.0]),
+            gossip_interval_s=rng.choice([0.5, 0.5, 2.0]),
+            handoff_interval_s=rng.choice([0.5, 2.0, 10.0]),
+            hint_age_s_max=rng.choice([1.0, 5.0, *[86_400.0] * 8]),
+            hints_bytes_max=rng.choice([600, 3000, *[2**20] * 8]),
+            read_repair=rng.random() < 0.5,
+            anti_entropy_interval_s=rng.choice([1.0, 2.0, 5.0]),
+            tombstone_collection=rng.random() < 0.8,
+        ),
+    )
+
+
+def with_small_limits(options: Options, scarce: Sequence[str]) -> Options:
+    """The same, but for what is scarce."""
+    settings, frame_bytes_max = options.settings, options.frame_bytes_max
+    if "siblings" in scarce:
+        settings = replace(settings, siblings_max=4)
+    if "bytes" in scarce:
+        settings = replace(settings, siblings_bytes_max=SIBLINGS_BYTES_MAX)
+        frame_bytes_max = SIBLINGS_BYTES_MAX + FRAME_ROOM_BYTES
+    if "queue" in scarce:
+        settings = replace(
+            settings, object_bytes_max=QUEUED_BYTES_MAX, queued_bytes_max=QUEUED_BYTES_MAX
+        )
+        options = replace(options, commit_s=(0.0002, 0.2))
+    return replace(options, settings=settings, frame_bytes_max=frame_bytes_max)
+
+
+def _quorums(rng: random.Random, n: int, *, w_min: int) -> dict[str, object]:
+    """What the requests of a bucket need that name nothing; mostly any two of them share a node."""
+    w = rng.randint(w_min, n)
+    r = rng.choice([n + 1 - w, n + 1 - w, rng.randint(1, n)])
+    return {"r": r, "w": w, "sloppy_quorum": rng.random() < 0.3}
+
+
+def _mix(rng: random.Random, n: int, policies: list[str], *, w_min: int) -> Mix:
+    sloppy = rng.choice([(True,), (False,), (True, False)])
+    majority = n // 2 + 1
+    # A few are drawn out of all, so that some worlds write with w=1 alone, or with w=n alone.
+    counts = rng.sample([1, majority, majority, n], rng.randint(1, 4))
+    writes = [
+        WriteQuorum(
+            n=n,
+            w=max(w, w_min) if rng.random() < 0.8 else w,
+            pw=rng.choice([0, 0, 0, 1]),
+            sloppy=is_sloppy,
+        )
+        for w in counts
+        for is_sloppy in sloppy
+    ]
+    reads = [
+        ReadQuorum(
+            n=n,
+            r=r,
+            pr=rng.choice([0, 0, 0, 1]),
+            notfound_ok=rng.random() < 0.7,
+            sloppy=is_sloppy,
+        )
+        for r in rng.sample([1, majority, majority, n], rng.randint(1, 4))
+        for is_sloppy in sloppy
+    ]
+    count = rng.choice([1, 3, 6, 12, 40])
+    keys = [f"{policies[number % len(policies)]}/k{number}" for number in range(count)]
+    skew = rng.choice([0.0, 0.0, 1.0, 2.0])
+    return Mix(
+        clients=rng.randint(2, 6),
+        keys=keys,
+        weights=[1.0 / (rank + 1) ** skew for rank in range(len(keys))],
+        pause_s=rng.uniform(0.05, 0.6),
+        write_quorums=writes,
+        read_quorums=reads,
+        unnamed=rng.choice([0.0, 0.3, 1.0]),
+        read=rng.choice([0.1, 0.3, 0.5]),
+        blind=rng.choice([0.02, 0.1, 0.3]),
+        delete=rng.choice([0.0, 0.1, 0.3, 0.6]),
+    )

@@ -1,0 +1,318 @@
+"""One world of the swarm from its birth to the judgement.
+
+trouble    clients and troubles go on
+calm       links are healed, machines run, clocks are right
+quiet      nobody reads or writes; what the nodes do among themselves must suffice to make all
+           replicas byte-identical, trees equal, hints none and all accounted for
+judgement  the rules of `checks` and `newest`, on what replicas hold; reads through every node
+           say the same
+collection tombstones go, and the judgement is the same
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.ids import Bucket, Key, NodeId
+from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import DynamoError
+from tests.simulation.support.asking import get, key_of, seen_in, shown_in
+from tests.simulation.support.checks import Outcome, Violation, check
+from tests.simulation.support.copies import (
+    held,
+    misplaced,
+    only_copy_is_damaged,
+    primaries,
+    tombstones,
+    unsettled,
+    wrong_ledgers,
+    wrong_trees,
+)
+from tests.simulation.support.history import History
+from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
+from tests.simulation.support.newest import check_newest
+from tests.simulation.support.operators import Operators
+from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
+from tests.simulation.support.reshaping import Reshaper, left_behind
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.workload import CHANGING, Client
+from tests.simulation.support.world import World, until
+
+REPLAY = "python -m pytest tests/simulation/test_swarm.py --seed {seed}"
+
+QUIET_S_MAX = 120.0
+"""How long replicas may take to be equal again when all is well, with nobody reading."""
+
+LOOK_S = 1.0
+
+COLLECTED_S_MIN = 40.0
+COLLECTED_IN = 20
+"""Tombstones may take so many seconds, and so many times `stragglers_s_max`: three looks with three
+times that between them, and the same again for what only became one at the end of the quiet."""
+
+BAD_DISK_ERRORS = frozenset(
+    {
+        "a write could not be stored",
+        "a fact could not be written down",
+        "a delivered hint could not be dropped",
+        "own copy cannot be read",
+    }
+)
+"""What nodes may complain of in a world with bad disks, or with too many writes for them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result:
+    """What came of a seed.
+
+    Attributes:
+        seed: which.
+        violations: rules that were broken.
+        digest: of the trace.
+        trace: as text.
+        seen: what happened, and how often: troubles, outcomes, what nodes counted.
+        troubles: that happened.
+        callbacks: of the loop: what it cost.
+        virtual_s: how long it took, on the virtual clock.
+    """
+
+    seed: int
+    violations: list[Violation]
+    digest: str
+    trace: str
+    seen: Counter[str]
+    troubles: int
+    callbacks: int
+    virtual_s: float
+
+    def __str__(self) -> str:
+        broken = "\n".join(map(str, self.violations))
+        return f"{broken}\nreplay: {REPLAY.format(seed=self.seed)}"
+
+
+def run(seed: int, *, keep_all: bool = False) -> Result:
+    """Everything of one seed.
+
+    Raises:
+        Exception: something failed that is no rule of the checks; its notes hold the trace.
+    """
+    return follow(seed, draw(seed), keep_all=keep_all)
+
+
+def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
+    """Everything of one seed, by another plan than the one it draws.
+
+    Raises:
+        Exception: as `run`.
+    """
+    options = replace(plan.options, keep_all=keep_all)
+    small_queue = options.settings.queued_bytes_max <= QUEUED_BYTES_MAX
+    bad_disks = small_queue or {*DISKS, *LOSSES} & set(plan.troubles.kinds)
+    excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
+    return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
+
+
+async def _run(world: World, seed: int, plan: Plan) -> Result:
+    await world.start_all()
+    only_by_death = set(LOSSES).isdisjoint(plan.troubles.kinds)
+    history = History(world.loop.time, copies_may_go=plan.has_losses, only_by_death=only_by_death)
+    nemesis = Nemesis(world, plan.troubles)
+    operators = Operators(world, plan.changes, copies_may_go=plan.has_losses)
+    reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
+    until_s = world.loop.time() + plan.trouble_s
+    async with asyncio.TaskGroup() as group:
+        group.create_task(nemesis.run(until_s))
+        group.create_task(reshaper.run(until_s))
+        if plan.changes.bucket_types:
+            group.create_task(operators.run(until_s))
+        for number in range(plan.mix.clients):
+            client = Client(world, f"c{number + 1}", plan.mix, history)
+            group.create_task(client.run(until_s))
+    await world.end_faults()
+    await reshaper.finish()
+    await world.all_well()
+    violations = await _quiet(world, plan) or await _judge(world, plan, history)
+    violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
+    if not violations and plan.options.settings.tombstone_collection:
+        violations = await _collected(world, plan) or await _judge(world, plan, history)
+    for violation in violations:
+        world.trace.note(str(violation))
+    return Result(
+        seed=seed,
+        violations=violations,
+        digest=world.trace.digest(),
+        trace=str(world.trace),
+        seen=_seen(world, history, nemesis) + _changes_seen(operators) + reshaper.counts,
+        troubles=nemesis.counts.total(),
+        callbacks=world.loop.callbacks,
+        virtual_s=world.loop.time(),
+    )
+
+
+def _seen(world: World, history: History, nemesis: Nemesis) -> Counter[str]:
+    """What happened in this world, by names that `test_swarm` asks for."""
+    seen = world.counted()
+    seen.update({f"trouble {kind}": count for kind, count in nemesis.counts.items()})
+    seen.update({f"writes {outcome.value}": history.count(outcome) for outcome in Outcome})
+    seen.update({f"refused {error}": count for error, count in history.refusals.items()})
+    seen["reads"] = len(history.reads)
+    seen["siblings"] = sum(len(read.values) > 1 for read in history.reads)
+    seen["deletes"] = sum(write.deletes for write in history.writes)
+    for node in world.running():
+        ledger = node.stores.hints.counts._asdict()  # durable, so the dead count as well
+        seen.update({f"hints_{name}": count for name, count in ledger.items()})
+    return seen
+
+
+def _changes_seen(operators: Operators) -> Counter[str]:
+    made = operators.history
+    return Counter({f"changes {outcome.value}": made.count(outcome) for outcome in Outcome})
+
+
+# -- waiting -------------------------------------------------------------------------------------
+
+
+async def _quiet(world: World, plan: Plan) -> list[Violation]:
+    """Wait until nothing is left to do; what still is when there was time enough."""
+    keys = [key_of(name) for name in plan.mix.keys]
+    return await _nothing_left("unsettled", lambda: _unquiet(world, keys, plan), QUIET_S_MAX)
+
+
+def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
+    """What nodes have not brought to an end among themselves."""
+    by_n: dict[int, list[Key]] = {plan.n: []}
+    for key in keys:
+        by_n.setdefault(_n_of(world, plan, key), []).append(key)
+    return (
+        world.unwell()
+        + [
+            text
+            for look in (unsettled, misplaced, wrong_trees)
+            for n, some in by_n.items()
+            for text in look(world, some, n)
+        ]
+        + wrong_ledgers(world)
+        + [
+            f"{node.view.me} has no vote yet"
+            for node in world.running()
+            if not node.stores.refill.is_over
+        ]
+    )
+
+
+def _n_of(world: World, plan: Plan, key: Key) -> int:
+    """The `n_val` of a key in the end."""
+    if not plan.mix.follows_n_val:
+        return plan.n
+    return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
+
+
+async def _collected(world: World, plan: Plan) -> list[Violation]:
+    """Wait until tombstones are gone, and all is quiet again; what is not in time."""
+    keys = [key_of(name) for name in plan.mix.keys]
+    within_s = COLLECTED_S_MIN + COLLECTED_IN * plan.options.cluster.stragglers_s_max
+    left = await _nothing_left("uncollected", lambda: tombstones(world, keys), within_s)
+    return left or await _quiet(world, plan)
+
+
+async def _nothing_left(
+    rule: str, look: Callable[[], list[str]], within_s: float
+) -> list[Violation]:
+    try:
+        await until(lambda: not look(), within_s=within_s, every_s=LOOK_S)
+    except TimeoutError:
+        return [Violation(rule=rule, key="*", text=text) for text in look()]
+    return []
+
+
+# -- judging -------------------------------------------------------------------------------------
+
+
+def _of_moves(world: World, plan: Plan) -> list[Violation]:
+    forks = [epoch for (_, epoch), known in world.placements.items() if len(known) > 1]
+    left = left_behind(world, plan.troubles.loser)
+    return [
+        *(Violation(rule="fork", key="*", text=f"two placements of epoch {at}") for at in forks),
+        *(Violation(rule="left", key="*", text=text) for text in left),
+    ]
+
+
+async def _judge(world: World, plan: Plan, history: History) -> list[Violation]:
+    """The rules, on what replicas hold, and whether every node answers just that."""
+    ns = {name: _n_of(world, plan, key_of(name)) for name in plan.mix.keys}
+    final = {name: _held_by_replicas(world, name, n) for name, n in ns.items()}
+    policies = {name: _conflicts(world, name) for name in final}
+    shown = {name: shown_in(state, policies[name]) for name, state in final.items()}
+    violations = _broken_rules(history, final, shown, policies)
+    for name, values in shown.items():
+        for node in world.names:
+            state = await _read(world, node, key_of(name), ns[name])
+            if state is None or shown_in(state, policies[name]) != values:
+                said = "nothing in time" if state is None else sorted(seen_in(state).values)
+                text = f"replicas hold {sorted(values)}, and {node} answers {said}"
+                violations.append(Violation(rule="answers", key=name, text=text))
+    return violations
+
+
+def _broken_rules(
+    history: History,
+    final: dict[str, Siblings],
+    shown: dict[str, frozenset[str]],
+    policies: dict[str, Conflicts],
+) -> list[Violation]:
+    """Those of buckets that have always kept siblings, and those of the others."""
+    siblings = {
+        name
+        for name, policy in policies.items()
+        if policy is Conflicts.SIBLINGS and not name.startswith(CHANGING)
+    }
+    newest = policies.keys() - siblings
+    kept = {name: seen_in(state).values for name, state in final.items() if name in newest}
+    writes, may_go = history.writes, history.copies_may_go
+    return check(
+        [write for write in writes if write.key in siblings],
+        [read for read in history.reads if read.key in siblings],
+        {name: values for name, values in shown.items() if name in siblings},
+        copies_may_go=may_go,
+    ) + check_newest(
+        [write for write in writes if write.key in newest],
+        [read for read in history.reads if read.key in newest],
+        kept,
+        shown,
+        copies_may_go=may_go,
+        changing={name for name in newest if name.startswith(CHANGING)},
+        with_siblings={name for name in newest if policies[name] is Conflicts.SIBLINGS},
+    )
+
+
+def _conflicts(world: World, name: str) -> Conflicts:
+    """How a key's bucket treats them; all nodes know the same by now."""
+    bucket_type, bucket, _ = key_of(name)
+    properties = next(world.running()).properties.of(Bucket(bucket_type, bucket))
+    assert properties is not None, name
+    return properties.conflicts
+
+
+def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
+    """What a key's first primary holds; all hold the same by now."""
+    key = key_of(name)
+    [first, *_] = primaries(next(world.running()), key, n)
+    state = held(world, key)[first][0]
+    return decode_siblings(state) if state else EMPTY
+
+
+async def _read(world: World, node: NodeId, key: Key, n: int) -> Siblings | None:
+    """What all primaries know together; None if one is too slow again and again."""
+    r = min(n, len(world.names))  # n_val may have been raised while members left
+    r -= only_copy_is_damaged(world, key, n)  # that primary cannot know, and rightly says so
+    quorum = ReadQuorum(n=n, r=r, pr=r, sloppy=False)
+    for _ in range(10):
+        try:
+            return await get(world, node, key, quorum)
+        except DynamoError as error:
+            world.trace.note(f"in the calm, {node} cannot read {key.key.decode()}: {error!r}")
+            await asyncio.sleep(LOOK_S)
+    return None

@@ -1,0 +1,203 @@
+"""Which requests are refused, and which are not; a node is simulated as a queue."""
+
+from collections import deque
+from typing import NamedTuple
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.api.admission import BEAT_S, IN_FLIGHT_MIN, STOOD_STILL_S, Admission
+
+STEP_S = 0.005
+LATE_S = 0.03
+"""How late an overloaded loop is."""
+
+
+class Answered(NamedTuple):
+    came_s: float
+    waited_s: float
+
+
+class Node:
+    """Completes so many requests a second, in the order in which they came.
+
+    Attributes:
+        now_s: since it began.
+        is_starved: others keep its machine busy, so its loop is late whatever it has to do.
+    """
+
+    def __init__(self, *, per_s, is_starved=False, at_once=1):
+        self.admission = Admission(in_flight_max=4096, queue_s_max=0.5)
+        self.now_s = 0.0
+        self.is_starved = is_starved
+        self.answered = []
+        self.refused_s = []
+        self.per_s = per_s
+        self._at_once = at_once  # as one flush of the disk completes many writes
+        self._queue = deque()
+        self._owed = 0.0
+        self._beaten_s = 0.0
+
+    def come(self, count):
+        for _ in range(count):
+            if self.admission.is_closed:
+                self.refused_s.append(self.now_s)
+            else:
+                self.admission.begin()
+                self._queue.append(self.now_s)
+
+    def run(self, for_s, per_s=0.0):
+        """Let requests come at a steady rate."""
+        due = 0.0
+        until_s = self.now_s + for_s
+        while self.now_s < until_s:
+            due += per_s * STEP_S
+            self.come(int(due))
+            due -= int(due)
+            self._work()
+            self.now_s += STEP_S
+            beat_s = BEAT_S + (LATE_S if self._queue or self.is_starved else 0.0)
+            if self.now_s - self._beaten_s >= beat_s:
+                self.admission.beat(self.now_s - self._beaten_s)
+                self._beaten_s = self.now_s
+
+    def _work(self):
+        self._owed = self._owed + self.per_s * STEP_S if self._queue else 0.0
+        if self._owed < self._at_once:
+            return
+        for _ in range(min(int(self._owed), len(self._queue))):
+            came_s = self._queue.popleft()
+            self.answered.append(Answered(came_s, self.now_s - came_s))
+            self.admission.end()
+        self._owed %= 1
+
+
+def longest_wait_s(answered, *, since_s=0.0):
+    return max(waited_s for came_s, waited_s in answered if came_s >= since_s)
+
+
+# -- a burst -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_starved", [False, True])
+@pytest.mark.parametrize("hour", ["first", "later"])
+def test_a_burst_is_let_in_whole(is_starved, hour):
+    node = Node(per_s=200, is_starved=is_starved)
+    if hour == "later":
+        node.run(60, per_s=1)  # who was asked little has shown little
+    for _ in range(3):
+        node.come(300)
+        node.run(10)
+    assert not node.refused_s
+    assert longest_wait_s(node.answered) < 2
+
+
+def test_a_burst_that_takes_a_while_to_come_is_let_in_whole():
+    node = Node(per_s=800, is_starved=True)
+    node.run(10, per_s=1)
+    node.run(0.5, per_s=2400)
+    node.run(5)
+    assert not node.refused_s
+
+
+# -- too much ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("at_once", [1, 60])
+@pytest.mark.parametrize("times", [1.3, 3])
+def test_of_more_than_a_node_carries_it_answers_what_it_can_in_time(times, at_once):
+    node = Node(per_s=1000, at_once=at_once)
+    node.run(30, per_s=times * 1000)
+    assert longest_wait_s(node.answered) < 2.5  # of those who came before it was clear
+    assert longest_wait_s(node.answered, since_s=4) < 0.6
+    assert len(node.answered) > 0.95 * 30 * 1000
+    refused = [at_s for at_s in node.refused_s if at_s >= 4]
+    assert len(refused) == pytest.approx((times - 1) * 26 * 1000, rel=0.1)
+
+
+@pytest.mark.parametrize("times", [3, 10])
+def test_the_beginning_of_an_overload_leaves_no_long_queue_behind(times):
+    node = Node(per_s=1000)
+    node.run(10, per_s=times * 1000)
+    in_time = [one for one in node.answered if one.waited_s < 1]
+    assert longest_wait_s(node.answered) < 1.6
+    assert len(in_time) > 0.85 * len(node.answered)
+
+
+def test_the_limit_follows_what_the_node_carries():
+    node = Node(per_s=4000)
+    node.run(20, per_s=8000)
+    assert node.admission.limit == pytest.approx(2000, rel=0.05)
+    node.per_s = 1000
+    node.run(20, per_s=8000)
+    assert node.admission.limit == pytest.approx(500, rel=0.05)
+
+
+def test_the_door_opens_again_soon_after_the_load_has_gone():
+    node = Node(per_s=1000)
+    node.run(10, per_s=3000)
+    assert node.admission.limit < 1000
+    node.run(1.5)
+    assert node.admission.limit == 4096
+
+
+def test_a_slow_node_still_takes_a_few():
+    node = Node(per_s=20)
+    node.run(20, per_s=100)
+    assert node.admission.limit == IN_FLIGHT_MIN
+
+
+# -- what is no queue ----------------------------------------------------------------------------
+
+
+def test_requests_that_wait_for_something_else_are_no_queue():
+    # A replica has died: a thousand writes wait two seconds for it, and the node has time.
+    door = Admission(in_flight_max=4096, queue_s_max=0.5)
+    for _ in range(1000):
+        door.begin()
+    for _ in range(100):
+        door.beat(BEAT_S)
+    assert door.limit == 4096
+
+
+def test_a_process_that_stood_still_has_learned_nothing():
+    door = Admission(in_flight_max=4096, queue_s_max=0.5)
+    for _ in range(1000):
+        door.begin()
+    door.beat(STOOD_STILL_S + 60)
+    assert door.limit == 4096
+
+
+# -- bounds --------------------------------------------------------------------------------------
+
+
+def test_nobody_is_refused_at_the_start():
+    door = Admission(in_flight_max=1000, queue_s_max=0.5)
+    for _ in range(1000):
+        assert not door.is_closed
+        door.begin()
+    assert door.is_closed
+    assert door.is_full
+
+
+@given(st.lists(st.tuples(st.integers(0, 500), st.floats(0.001, 10)), max_size=60))
+def test_the_limit_is_always_between_its_bounds(beats):
+    door = Admission(in_flight_max=700, queue_s_max=0.05)
+    for done, elapsed_s in beats:
+        for _ in range(done):
+            door.begin()
+        for _ in range(done):
+            door.end()
+        door.beat(elapsed_s)
+        assert IN_FLIGHT_MIN <= door.limit <= 700
+    assert door.in_flight == 0
+
+
+def test_the_hard_bound_may_be_lower_than_the_few():
+    door = Admission(in_flight_max=3, queue_s_max=0.5)
+    for _ in range(3):
+        door.begin()
+    for _ in range(100):
+        door.beat(BEAT_S + LATE_S)
+    assert door.limit == 3

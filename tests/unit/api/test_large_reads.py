@@ -1,0 +1,63 @@
+"""Values that are known to be large are read one or two at a time."""
+
+import asyncio
+
+import pytest
+
+from dynamo.api import large_reads
+from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReads
+from dynamo.core.ids import Key
+from tests.unit.http.nodes import HeldReads, running, until
+from tests.unit.http.talk import connected, serving
+
+K = "/buckets/b/keys/k"
+
+
+@pytest.mark.parametrize(("size", "at_once"), [(VALUE_BYTES, 10), (VALUE_BYTES + 1, AT_ONCE_MAX)])
+@pytest.mark.parametrize("is_read_first", [False, True])
+async def test_few_large_values_are_read_at_once(size, at_once, is_read_first):
+    async with (
+        running(object_bytes_max=2**22) as node,
+        serving(node) as writer,
+        serving(node) as reader,
+    ):
+        asked = reader if is_read_first else writer  # the reader has stored nothing itself
+        async with connected(writer) as talk, connected(asked) as other:
+            await talk.put(K, bytes(size))
+            if is_read_first:
+                await other.get(K)
+        reads = HeldReads(node)
+
+        async def read():
+            async with connected(asked) as talk:
+                return (await talk.get(K)).body
+
+        answers = asyncio.gather(*(read() for _ in range(10)))
+        await until(lambda: reads.waiting == at_once)
+        reads.let_go.set()
+        assert set(await answers) == {bytes(size)}
+        assert reads.waiting_max == at_once
+
+
+async def test_who_gets_no_turn_is_told_so(monkeypatch):
+    monkeypatch.setattr(large_reads, "WAIT_S_MAX", 0.01)
+    async with running(object_bytes_max=2**22) as node, serving(node) as server:
+        reads = HeldReads(node)
+        async with connected(server) as one, connected(server) as two, connected(server) as three:
+            await one.put(K, bytes(VALUE_BYTES + 1))
+            waiting = [asyncio.create_task(talk.get(K)) for talk in (one, two)]
+            await until(lambda: reads.waiting == AT_ONCE_MAX)
+            told = await three.get(K)
+            assert (told.status, told.headers["retry-after"]) == (503, "1")
+            reads.let_go.set()
+            assert [(await answer).status for answer in waiting] == [200, 200]
+
+
+def test_so_many_keys_are_remembered_and_no_more():
+    reads = LargeReads()
+    keys = [Key(b"default", b"b", b"%d" % i) for i in range(5000)]
+    for key in keys:
+        reads.note(key)
+    assert sum(reads.expects(key) for key in keys) == 4096
+    assert reads.expects(keys[-1])
+    assert not reads.expects(keys[0])

@@ -1,0 +1,37 @@
+"""Accepting connections."""
+
+import asyncio
+import errno
+import socket
+from contextlib import ExitStack
+
+import uvloop
+
+from dynamo.api import listener
+from tests.unit.http.nodes import running, until
+from tests.unit.http.talk import connected, serving
+
+
+def test_many_connections_are_accepted_in_few_turns_of_the_loop():
+    async def accepted():
+        async with running() as node, serving(node) as server:
+            with ExitStack() as clients:
+                for _ in range(100):
+                    clients.enter_context(socket.create_connection(("127.0.0.1", server.port)))
+                for _ in range(10):
+                    await asyncio.sleep(0)
+                return len(server.connections.open)
+
+    assert uvloop.run(accepted()) == 100
+
+
+async def test_accepting_goes_on_after_files_ran_out(node, monkeypatch, caplog):
+    def exhausted(_):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(listener, "PAUSE_S", 0.01)
+    monkeypatch.setattr(socket.socket, "accept", exhausted)
+    async with serving(node) as server, connected(server) as talk:
+        await until(lambda: caplog.records)
+        monkeypatch.undo()
+        assert (await talk.get("/ping")).status == 200

@@ -1,0 +1,71 @@
+"""How the side of a request that is behind learns the placement."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.cluster.facts import encode_fact
+from dynamo.core.cluster.placement import Seat, first
+from dynamo.errors import PeerLost, PlacementAhead, PlacementPassed
+from dynamo.node.calls import is_ahead
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers import epochs
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages import Done, LearnPlacement, PlacementHeld, ReadPlacement, ReplicaPut
+from tests.unit.node.asking import ask
+from tests.unit.node.replicas import N1, N2, N3, Replicas
+
+AHEAD, PASSED = to_failed(PlacementAhead("")), to_failed(PlacementPassed(""))
+NOW, NEXT = (replace(first({N1: Seat()}, [(N1,)]), epoch=epoch).to_fact() for epoch in (5, 6))
+REQUEST = ReplicaPut(b"key", b"", "", 5)
+
+
+class Sender(Replicas):
+    def __init__(self):
+        super().__init__()
+        view = ClusterView(N1, 1, PropertyBook({}, {}, claimant=N1))
+        self.epochs = epochs.Epochs(view, SimpleNamespace(on_stored=[]), self)
+        self.epochs.stored(NOW)
+        self.replies = []
+
+    def ask(self, node, *answers):
+        self.epochs.send(node, REQUEST, 60.0, lambda _, reply: self.replies.append(reply))
+        for answer in answers:
+            self.asked.pop()[2](node, answer)
+        return self
+
+
+async def test_a_node_that_is_still_behind_is_told_again_but_not_for_ever():
+    assert Sender().ask(N2, AHEAD, Done(), AHEAD, Done(), Done()).replies == [Done()]
+    assert Sender().ask(N2, *[AHEAD, Done()] * epochs.PLACEMENT_SENDS_MAX, AHEAD).replies == [AHEAD]
+
+
+async def test_a_node_that_overtakes_its_teacher_is_asked_for_the_placement():
+    sender = Sender().ask(N2, AHEAD, Done(), PASSED)
+    assert sender.replies == [PASSED]
+    assert type(sender.request_to(N2)) is ReadPlacement
+
+
+async def test_the_placement_is_asked_for_until_it_has_arrived():
+    sender = Sender().ask(N2, PASSED).ask(N2, PASSED).ask(N3, PASSED)
+    assert sender.names() == [N2, N3]
+    sender.answer(N2, PeerLost("gone"))
+    sender.ask(N2, PASSED, PlacementHeld(encode_fact(NEXT))).ask(N2, PASSED)
+    assert sender.names() == [N3]
+
+
+async def test_few_requests_wait_for_a_node_to_learn(monkeypatch):
+    monkeypatch.setattr(epochs, "BEHIND_REQUESTS_MAX", 2)
+    sender = Sender().ask(N2, AHEAD).ask(N2, AHEAD).ask(N2, AHEAD)
+    assert [*map(is_ahead, sender.replies)] == [True]
+    sender.answer(N2, Done())
+    assert [request for _, request, _ in sender.asked] == [REQUEST] * 2
+
+
+async def test_only_the_last_lesson_of_a_peer_waits_for_the_disk():
+    node, replies = Sender().epochs, []
+    for _ in range(3):
+        ask(node, LearnPlacement(encode_fact(NEXT)), replies.append)
+    assert [*map(is_ahead, replies)] == [True, True]
+    node.stored(NEXT)
+    assert replies[2:] == [Done()]

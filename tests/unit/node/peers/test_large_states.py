@@ -1,0 +1,184 @@
+"""States that are sent in several parts."""
+
+import asyncio
+import math
+import tracemalloc
+
+import pytest
+
+from dynamo.core.codec import encode_siblings
+from dynamo.core.ids import Actor
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import BadRequest, Overloaded, PeerLost
+from dynamo.node.part import Asked
+from dynamo.node.peers import large_states as module
+from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, Transfer
+from dynamo.rpc.messages import (
+    Done,
+    Held,
+    HeldLarge,
+    HeldPart,
+    ReplicaGet,
+    ReplicaGetPart,
+    ReplicaPut,
+    ReplicaPutPart,
+)
+from tests.unit.node.asking import ask
+from tests.unit.node.replicas import N1, Replicas
+
+A, B = Actor(b"actor__1"), Actor(b"actor__2")
+SMALL = encode_siblings(EMPTY.write(A, b"small", {}, 0))
+LARGE = encode_siblings(EMPTY.write(A, b"a" * 90, {}, 0).write(B, b"b" * 90, {}, 0))
+OTHER = encode_siblings(EMPTY.write(A, b"c" * 210, {}, 0))
+
+
+class Peer(Replicas):
+    """A peer behind a transfer whose messages take 100 bytes of a state."""
+
+    def __init__(self, held=LARGE, part_bytes_max=100, **known):
+        super().__init__()
+        self.held = Held(held, **known)
+        self.stored = []
+        self.transfer = Transfer(
+            self.send,
+            lambda _: self.held,
+            self.store,
+            part_bytes_max=part_bytes_max,
+            timeout_s_max=10.0,
+        )
+        self.replies = []
+        self.timeouts_s = []
+
+    def send(self, node, request, timeout_s, on_reply):
+        self.timeouts_s.append(timeout_s)
+        super().send(node, request, timeout_s, on_reply)
+
+    def store(self, request, respond):
+        self.stored.append(request)
+        respond(Done())
+
+    def ask(self, request, timeout_s=2.0):
+        self.transfer.send(N1, request, timeout_s, lambda _node, reply: self.replies.append(reply))
+
+    def is_answered_by(self, other, before=lambda request: None):
+        """Let another node answer until nothing is asked any more."""
+        while not self.replies:
+            request = self.asked[-1][1]
+            before(request)
+            replies = []
+            ask(other.transfer, request, replies.append)
+            self.answer(N1, *replies)
+
+
+async def test_a_large_state_is_stored_once_and_whole():
+    sender, receiver = Peer(), Peer()
+    sender.ask(ReplicaPut(b"key", LARGE, "n9"))
+    sender.is_answered_by(receiver)
+    assert sender.replies == [Done()]
+    assert len(sender.timeouts_s) == math.ceil(len(LARGE) / 100) > 1
+    assert receiver.stored == [ReplicaPut(b"key", LARGE, "n9")]
+
+
+async def test_a_small_state_is_sent_unchanged():
+    peer = Peer()
+    request = ReplicaPut(b"key", SMALL, "")
+    peer.ask(request)
+    assert peer.asked[-1][1] is request
+    peer.ask(ReplicaGet(b"key", "", False))
+    peer.answer(N1, Held(SMALL))
+    assert peer.replies == [Held(SMALL)]
+
+
+@pytest.mark.parametrize("may_lack", [False, True])
+async def test_a_large_state_is_read_part_by_part(may_lack):
+    asking, asked = Peer(), Peer(may_lack=may_lack)
+    asking.ask(ReplicaGet(b"key", "n9", False))
+    asking.is_answered_by(asked)
+    assert asking.replies == [Held(LARGE, may_lack)]
+
+
+async def test_only_the_clock_of_a_large_state_goes_in_one_message():
+    replies = []
+    ask(Peer(part_bytes_max=10).transfer, ReplicaGet(b"key", "", True), replies.append)
+    assert replies == [Held(LARGE)]
+
+
+@pytest.mark.parametrize("other", [OTHER, SMALL, b""])
+async def test_a_state_that_changes_during_the_read_is_read_anew(other):
+    asking, asked = Peer(), Peer()
+
+    def change(request):
+        if isinstance(request, ReplicaGetPart) and request.offset:
+            asked.held = Held(other)
+
+    asking.ask(ReplicaGet(b"key", "", False))
+    asking.is_answered_by(asked, change)
+    assert asking.replies == [Held(other)]
+
+
+async def test_a_state_that_changes_all_the_time_is_given_up():
+    asking = Peer()
+    asking.ask(ReplicaGet(b"key", "", False))
+    asking.answer(N1, HeldLarge(200))
+    for number in range(2 * READS_MAX):
+        assert not asking.replies
+        asking.answer(N1, HeldPart(b"x" * 100, 200, b"%d" % number, False))
+    assert isinstance(asking.replies[0], PeerLost)
+
+
+def part(offset, data, *, size_bytes=200, transfer=1):
+    return ReplicaPutPart(b"key", "", transfer, offset, size_bytes, data)
+
+
+async def test_a_part_without_those_before_it_is_refused():
+    receiver = Peer().transfer
+    with pytest.raises(BadRequest):
+        ask(receiver, part(100, b"x" * 100))
+    ask(receiver, part(0, b"x" * 100))
+    for wrong in (part(50, b"x"), part(150, b"x"), part(100, b"")):
+        with pytest.raises(BadRequest):
+            ask(receiver, wrong)
+
+
+async def test_states_that_arrive_in_parts_are_bounded_together(monkeypatch):
+    monkeypatch.setattr(module, "INCOMING_BYTES_MAX", 300)
+    peer = Peer()
+    now_s = asyncio.get_running_loop().time()
+    replies = []
+    begin = part(0, b"x" * 100, size_bytes=400)
+    peer.transfer.handlers()[ReplicaPutPart](begin, Asked(N1, now_s, replies.append))
+    with pytest.raises(Overloaded):
+        ask(peer.transfer, part(0, b"x" * 100, transfer=2))
+    await asyncio.sleep(0.01)  # the first one's deadline has passed
+    ask(peer.transfer, part(0, b"x" * 100, transfer=2), replies.append)
+    assert replies == [Done(), Done()]
+    with pytest.raises(BadRequest):
+        ask(peer.transfer, part(0, b"x", size_bytes=module.STATE_BYTES_MAX + 1, transfer=3))
+
+
+async def test_a_state_that_has_arrived_takes_no_memory_until_its_deadline():
+    receiver = Peer()
+    half = bytes(2**20)
+    tracemalloc.start()
+    try:
+        for transfer in range(4):
+            for offset in (0, len(half)):
+                ask(receiver.transfer, part(offset, half, size_bytes=2**21, transfer=transfer))
+        assert len(receiver.stored) == 4
+        receiver.stored.clear()
+        assert tracemalloc.get_traced_memory()[0] < 2**20
+    finally:
+        tracemalloc.stop()
+
+
+async def test_a_large_state_gets_more_time_but_never_too_much():
+    state = encode_siblings(EMPTY.write(A, bytes(BYTES_PER_S_MIN), {}, 0))
+    peer = Peer(part_bytes_max=len(state) // 2)
+    peer.ask(ReplicaPut(b"key", state, ""), timeout_s=2.0)
+    assert peer.timeouts_s[0] == pytest.approx(3.0, abs=0.1)
+    peer.ask(ReplicaPut(b"key", state, ""), timeout_s=9.5)
+    assert peer.timeouts_s[-1] <= 10.0
+    peer = Peer()
+    peer.ask(ReplicaGet(b"key", "", False), timeout_s=2.0)
+    peer.answer(N1, HeldLarge(BYTES_PER_S_MIN))
+    assert peer.timeouts_s[-1] == pytest.approx(3.0, abs=0.1)
