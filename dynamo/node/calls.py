@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
@@ -9,45 +10,33 @@ from dynamo.core.siblings import Clock
 from dynamo.errors import (
     Corrupted,
     DynamoError,
-    Overloaded,
-    PlacementAhead,
-    PlacementPassed,
-    ProtocolError,
     StorageError,
 )
-from dynamo.rpc.failures import FailureCode, to_error
-from dynamo.rpc.messages import (
-    MISSING,
-    Done,
-    Failed,
-    Held,
-    ReplicaGet,
-    ReplicaPut,
-    Reply,
-    Request,
-)
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Done, R, Request
+from dynamo.rpc.messages.replicas import MISSING, ReplicaGet, ReplicaPut
 from dynamo.storage.engine import OnCommit
 
 DONE = Done()
 
-OnReply = Callable[[NodeId, Reply | DynamoError], None]
-Send = Callable[[NodeId, Request, float, OnReply], None]
-"""Sends a request to a node, also to this one. Arguments: node, request, timeout in seconds,
-callback."""
 
-Respond = Callable[[Reply], None]
-"""Answers a request."""
+class Send(Protocol):
+    """Sends a request to a node, also to this one. `on_reply` gets its reply or an error, once."""
+
+    def __call__(
+        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R], /
+    ) -> None: ...
 
 
-async def call(send: Send, node: NodeId, request: Request, timeout_s: float) -> Reply:
-    """Send a request to a node, also to this one, and wait for the answer.
+async def call(send: Send, node: NodeId, request: Request[R], timeout_s: float) -> R:
+    """Send a request to a node, also to this one, and wait for the reply.
 
     Raises:
         DynamoError: there was no answer, or it was an error.
     """
-    answered: asyncio.Future[Reply | DynamoError] = asyncio.get_running_loop().create_future()
+    answered: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
 
-    def on_reply(_node: NodeId, reply: Reply | DynamoError) -> None:
+    def on_reply(_node: NodeId, reply: R | DynamoError) -> None:
         if not answered.done():
             answered.set_result(reply)
 
@@ -55,8 +44,6 @@ async def call(send: Send, node: NodeId, request: Request, timeout_s: float) -> 
     reply = await answered
     if isinstance(reply, DynamoError):
         raise reply
-    if isinstance(reply, Failed):
-        raise to_error(reply)
     return reply
 
 
@@ -99,7 +86,7 @@ async def has(send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: flo
         held = await call(send, node, ReplicaGet(key, "", True), timeout_s)
     except Corrupted:  # the record is damaged, and another copy can repair it
         return False
-    if not isinstance(held, Held) or held.data == MISSING:
+    if held.data == MISSING:
         return False
     return held.data == clock or decode_clock(held.data).covers(decode_clock(clock))
 
@@ -110,19 +97,17 @@ async def give(send: Send, node: NodeId, key: bytes, state: bytes, timeout_s: fl
     Raises:
         DynamoError: the node did not confirm this.
     """
-    reply = await call(send, node, ReplicaPut(key, state, ""), timeout_s)
-    if not isinstance(reply, Done):
-        raise ProtocolError("not an answer to a write")
+    await call(send, node, ReplicaPut(key, state, ""), timeout_s)
 
 
 async def call_all(
-    send: Send, requests: Mapping[NodeId, Request], timeout_s: float
-) -> dict[NodeId, Reply | DynamoError]:
+    send: Send, requests: Mapping[NodeId, Request[R]], timeout_s: float
+) -> dict[NodeId, R | DynamoError]:
     """Send each node its request, and wait until all have answered or failed."""
-    replies: dict[NodeId, Reply | DynamoError] = {}
+    replies: dict[NodeId, R | DynamoError] = {}
     all_in: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
+    def on_reply(node: NodeId, reply: R | DynamoError) -> None:
         replies[node] = reply
         if len(replies) == len(requests) and not all_in.done():
             all_in.set_result(None)
@@ -132,24 +117,3 @@ async def call_all(
     if requests:
         await all_in
     return {node: replies[node] for node in requests}
-
-
-def is_passed(reply: Reply | DynamoError) -> bool:
-    """Whether a node refused because the replicas of the key have changed since."""
-    if isinstance(reply, Failed):
-        return reply.code == FailureCode.PLACEMENT_PASSED
-    return isinstance(reply, PlacementPassed)
-
-
-def is_ahead(reply: Reply | DynamoError) -> bool:
-    """Whether a node refused because it does not know the placement of the request."""
-    if isinstance(reply, Failed):
-        return reply.code == FailureCode.PLACEMENT_AHEAD
-    return isinstance(reply, PlacementAhead)
-
-
-def is_overloaded(reply: Reply | DynamoError) -> bool:
-    """Whether a node refused because it, or the connection to it, is overloaded."""
-    if isinstance(reply, Failed):
-        return reply.code == FailureCode.OVERLOADED
-    return isinstance(reply, Overloaded)

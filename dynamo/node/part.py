@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from dynamo.core.figures import Figure
 from dynamo.core.ids import NodeId
-from dynamo.node.calls import Respond
-from dynamo.rpc.messages import Reply, Request
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.server import Respond
 
 
 class Asked(NamedTuple):
@@ -31,7 +31,7 @@ class Asked(NamedTuple):
 Handler = Callable[[Any, Asked], None]
 """Answers one type of request. If it raises an error, this becomes the answer."""
 
-Handlers = Mapping[type[Request], Handler]
+Handlers = Mapping[type[Request[Any]], Handler]
 
 Job = Callable[[], Awaitable[None]]
 """One round of a job, which is repeated forever. The job itself waits between rounds."""
@@ -58,9 +58,9 @@ def answered_by(answer: Callable[[Any], Reply]) -> Handler:
     return lambda request, asked: asked.respond(answer(request))
 
 
-def merged(parts: Iterable[Part]) -> dict[type[Request], Handler]:
+def merged(parts: Iterable[Part]) -> dict[type[Request[Any]], Handler]:
     """The handlers of all parts."""
-    handlers: dict[type[Request], Handler] = {}
+    handlers: dict[type[Request[Any]], Handler] = {}
     for part in parts:
         handlers.update(part.handlers())
     return handlers

@@ -9,10 +9,12 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
     BadRequest,
+    DynamoError,
     HandshakeRefused,
     Overloaded,
     PeerError,
@@ -22,17 +24,18 @@ from dynamo.errors import (
     RequestError,
 )
 from dynamo.rpc.connection import Connection, Connections
+from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity, Process, check_answer, hello
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages import Closing, Reply, Request
+from dynamo.rpc.messages.base import Closing, Failed, R, Reply, Request
 
 log = logging.getLogger(__name__)
 
-OnReply = Callable[[NodeId, Reply | PeerError | RequestError], None]
-"""Called once with the peer and the outcome of a call: a reply (`Failed` included), a `PeerError`
-if it was lost or never sent, `Overloaded` at a limit of the connection, or `BadRequest` if it is
-too large."""
+OnReply = Callable[[NodeId, R | DynamoError], None]
+"""Called once with the peer and the outcome of a call: its reply, the error of the peer's handler,
+a `PeerError` if it was lost or never sent, `Overloaded` at a limit of the connection, or
+`BadRequest` if it is too large."""
 
 SWEEP_PAUSE_S = 0.02
 """Calls time out at most this long after their deadlines."""
@@ -102,9 +105,9 @@ class Caller(Connection):
         self.node = node
         self.announced = False
         self.welcomed: asyncio.Future[PeerError | None] = loop.create_future()
-        # By call id: the callback and the deadline. Ids up to _written_id were passed to the
-        # transport.
-        self._calls: dict[int, tuple[OnReply, float]] = {}
+        # By call id: the callback, the deadline and the expected replies. Ids up to _written_id
+        # were passed to the transport.
+        self._calls: dict[int, tuple[OnReply[Any], float, frozenset[type[Reply]]]] = {}
         self._last_id = 0
         self._written_id = 0
         self._sweep_at_s = math.inf
@@ -159,7 +162,7 @@ class Caller(Connection):
 
     # -- calls --
 
-    def send(self, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(self, request: Request[R], timeout_s: float, on_reply: OnReply[R]) -> None:
         """Call the peer. `on_reply` is always called once, after this method has returned."""
         if (
             self._ended
@@ -182,7 +185,7 @@ class Caller(Connection):
         self._last_id = call_id
         self._caller_owner.requests_out += 1
         deadline_s = now_s + timeout_s
-        self._calls[call_id] = (on_reply, deadline_s)
+        self._calls[call_id] = (on_reply, deadline_s, request.replies)
         self.write(frame)
         self._outbox_bytes += len(frame)
         if deadline_s < self._sweep_at_s:
@@ -228,10 +231,15 @@ class Caller(Connection):
             call_id, reply = parse_reply(body)
             call = self._calls.pop(call_id, None)
             if call is not None:
-                # Ignore replies after the deadline, which this process can read if it was paused:
-                # they may contain a value that has been deleted and forgotten since.
-                on_reply, until_s = call
-                self._deliver(on_reply, reply if now_s < until_s else self._too_late())
+                on_reply, until_s, expected = call
+                if now_s >= until_s:
+                    # This process was paused. The reply may contain a value that has been deleted
+                    # and forgotten since.
+                    self._deliver(on_reply, self._too_late())
+                elif reply is not None and type(reply) in expected:
+                    self._deliver(on_reply, reply)
+                else:
+                    self._deliver(on_reply, self._error_in(reply))
             elif 0 < call_id <= self._written_id:
                 self._caller_owner.replies_late += 1
             elif type(reply) is Closing:
@@ -242,13 +250,18 @@ class Caller(Connection):
         if self._peer_stops and not self._calls:
             self.abort()
 
+    def _error_in(self, reply: Reply | None) -> DynamoError:
+        if type(reply) is Failed:
+            return to_error(reply)
+        return PeerLost(f"{self.node} sent an answer that does not fit the request")
+
     def _give_up_after(self, last_id: int) -> None:
         self._peer_stops = True
         for call_id in [call_id for call_id in self._calls if call_id > last_id]:
-            on_reply, _ = self._calls.pop(call_id)
+            on_reply, _, _ = self._calls.pop(call_id)
             self._deliver(on_reply, PeerUnreachable(f"{self.node} is shutting down"))
 
-    def _deliver(self, on_reply: OnReply, outcome: Reply | PeerError | RequestError) -> None:
+    def _deliver(self, on_reply: OnReply[Any], outcome: Reply | DynamoError) -> None:
         try:
             on_reply(self.node, outcome)
         except Exception:
@@ -267,10 +280,10 @@ class Caller(Connection):
         self._sweep = None
         self._sweep_at_s = math.inf
         now_s = self._loop.time()
-        expired = [call_id for call_id, (_, until_s) in self._calls.items() if until_s <= now_s]
+        expired = [call_id for call_id, (_, until_s, _) in self._calls.items() if until_s <= now_s]
         given_up = [self._calls.pop(call_id)[0] for call_id in expired]
         if self._calls:
-            self._sweep_by(min(until_s for _, until_s in self._calls.values()))
+            self._sweep_by(min(until_s for _, until_s, _ in self._calls.values()))
         if given_up:
             self._caller_owner.on_outcome(self.node, False)
         for on_reply in given_up:
@@ -292,7 +305,7 @@ class Caller(Connection):
         calls, self._calls = self._calls, {}
         if calls:
             self._caller_owner.on_outcome(self.node, False)
-        for call_id, (on_reply, _) in calls.items():
+        for call_id, (on_reply, _, _) in calls.items():
             self._deliver(on_reply, self._loss(call_id))
 
     def _loss(self, call_id: int) -> PeerError:

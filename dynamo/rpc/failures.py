@@ -21,7 +21,7 @@ from dynamo.errors import (
     RequestError,
     StorageError,
 )
-from dynamo.rpc.messages import Failed
+from dynamo.rpc.messages.base import Failed
 
 TEXT_CHARS_MAX = 1000
 

@@ -5,18 +5,17 @@
 
 "Sent at" counts from the sender's hello, by the sender's clock (`transit.py`).
 
-Bytes from a peer may be hostile. Lengths are checked before memory is allocated, messages contain
-only a few flat lists, and every error of the msgpack library becomes a `ProtocolError`.
+Bytes from a peer may be hostile. Lengths are checked before memory is allocated, only the declared
+fields of a message are built, and every error of the decoder becomes a `ProtocolError`.
 """
 
 import struct
-from collections.abc import Callable
-from typing import cast, get_args
+from typing import Annotated, Any
 
-import msgpack
+import msgspec
 
 from dynamo.errors import BadRequest, ProtocolError
-from dynamo.rpc.messages import Message, Reply, Request, number_of, unpack
+from dynamo.rpc.messages.base import LIST_LEN_MAX, REPLIES, REQUESTS, Message, Reply, Request
 
 FRAME_BYTES_MAX = 64 * 2**20 + 64 * 2**10
 """The largest state of a key, and 64 KiB for the rest of the message."""
@@ -24,24 +23,34 @@ FRAME_BYTES_MAX = 64 * 2**20 + 64 * 2**10
 SENT_MS_MAX = 2**42
 """139 years, longer than any connection; up to here a float of seconds is exact to 1 us."""
 
-LIST_LEN_MAX = 65_536
-"""The most items in one list. msgpack allocates the declared length before it reads the items."""
-
-LISTS_MAX = 16
-"""The most lists in a body; no message has more than 5. An empty list takes 1 byte here and 56 in
-memory."""
-
-# Smaller bodies cannot exceed the two limits above by much, so they are not checked. Most bodies
-# are small, and the check costs 0.15 us.
+# A smaller body cannot have too long a list, so it is sent unchecked.
 _SMALL_BYTES = LIST_LEN_MAX
 
 _SIZE = struct.Struct(">I")
 _SIZE_BYTES = _SIZE.size
 
-_REQUESTS: frozenset[type] = frozenset(get_args(Request))
-_REPLIES: frozenset[type] = frozenset(get_args(Reply))
-
 Body = bytes | bytearray
+
+
+class _RequestBody(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    call_id: int
+    number: int
+    timeout_ms: Annotated[int, msgspec.Meta(ge=0)]
+    sent_ms: Annotated[int, msgspec.Meta(ge=0, le=SENT_MS_MAX)]
+    fields: msgspec.Raw
+
+
+class _ReplyBody(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    call_id: int
+    number: int
+    fields: msgspec.Raw
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_request = msgspec.msgpack.Decoder(_RequestBody).decode
+_decode_reply = msgspec.msgpack.Decoder(_ReplyBody).decode
+_REQUESTS = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REQUESTS.items()}
+_REPLIES = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REPLIES.items()}
 
 
 def frame(body: bytes) -> bytes:
@@ -112,15 +121,14 @@ class Encoder:
 
     def __init__(self, frame_bytes_max: int) -> None:
         self._frame_bytes_max = frame_bytes_max
-        self._packer = msgpack.Packer()
 
-    def request(self, call_id: int, request: Request, timeout_ms: int, sent_ms: int) -> bytes:
+    def request(self, call_id: int, request: Request[Any], timeout_ms: int, sent_ms: int) -> bytes:
         """The frame of a request.
 
         Raises:
             BadRequest: the request is too large.
         """
-        body: bytes = self._packer.pack((call_id, number_of(request), timeout_ms, sent_ms, request))
+        body = _encode((call_id, request.wire_number, timeout_ms, sent_ms, request))
         if len(body) > _SMALL_BYTES:
             self._check(body, request)
         return _SIZE.pack(len(body)) + body
@@ -131,89 +139,49 @@ class Encoder:
         Raises:
             BadRequest: the reply is too large.
         """
-        body: bytes = self._packer.pack((call_id, number_of(reply), reply))
+        body = _encode((call_id, reply.wire_number, reply))
         if len(body) > _SMALL_BYTES:
             self._check(body, reply)
         return _SIZE.pack(len(body)) + body
 
     def _check(self, body: bytes, message: Message) -> None:
-        # A packer's buffer never shrinks, so a large message needs a new one.
-        self._packer = msgpack.Packer()
         name = type(message).__name__
         if len(body) > self._frame_bytes_max:
             raise BadRequest(
                 f"{name} takes {len(body)} bytes between nodes, the most is {self._frame_bytes_max}"
             )
-        for field in message:
+        for field in msgspec.structs.astuple(message):
             if isinstance(field, list) and len(field) > LIST_LEN_MAX:
                 raise BadRequest(f"{name} has a list of {len(field)}, the most is {LIST_LEN_MAX}")
 
 
-def parse_request(body: Body) -> tuple[int, int, int, Request]:
-    """The call id, the timeout in ms, the sending time in ms, and the request.
+def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
+    """The call id, the timeout in ms, the sending time in ms, and the request; None if unknown.
 
     Raises:
         ProtocolError: `body` is not a valid request.
     """
     try:
-        call_id, number, timeout_ms, sent_ms, fields = _unpacked(body)
-    except Exception as error:
+        call = _decode_request(body)
+        decode = _REQUESTS.get(call.number)
+        return call.call_id, call.timeout_ms, call.sent_ms, decode(call.fields) if decode else None
+    except Exception as error:  # deep nesting is a `RecursionError`, bad text a `UnicodeError`
         raise _no_message(error) from error
-    if type(call_id) is not int or type(timeout_ms) is not int or timeout_ms < 0:
-        raise ProtocolError("a request needs a call id and a timeout")
-    if type(sent_ms) is not int or not 0 <= sent_ms <= SENT_MS_MAX:
-        raise ProtocolError("a request needs the time at which it was sent")
-    message = unpack(number, fields)
-    if type(message) not in _REQUESTS:
-        raise ProtocolError(f"{type(message).__name__} is not a request")
-    return call_id, timeout_ms, sent_ms, cast("Request", message)
 
 
-def parse_reply(body: Body) -> tuple[int, Reply]:
-    """The call id and the reply.
+def parse_reply(body: Body) -> tuple[int, Reply | None]:
+    """The call id and the reply; None if unknown.
 
     Raises:
         ProtocolError: `body` is not a valid reply.
     """
     try:
-        call_id, number, fields = _unpacked(body)
+        answer = _decode_reply(body)
+        decode = _REPLIES.get(answer.number)
+        return answer.call_id, decode(answer.fields) if decode else None
     except Exception as error:
         raise _no_message(error) from error
-    if type(call_id) is not int:
-        raise ProtocolError("a reply needs a call id")
-    message = unpack(number, fields)
-    if type(message) not in _REPLIES:
-        raise ProtocolError(f"{type(message).__name__} is not a reply")
-    return call_id, cast("Reply", message)
-
-
-def _unpacked(body: Body) -> list[object]:
-    """Decode a body. Raises many kinds of errors, as msgpack does."""
-    if len(body) <= _SMALL_BYTES:
-        parts: list[object] = msgpack.unpackb(body, max_map_len=0, max_ext_len=0)
-    else:
-        parts = msgpack.unpackb(
-            body,
-            max_array_len=LIST_LEN_MAX,
-            max_map_len=0,
-            max_ext_len=0,
-            list_hook=_list_counter(),
-        )
-    return parts
 
 
 def _no_message(error: Exception) -> ProtocolError:
     return ProtocolError(f"not a message: {type(error).__name__} {error!s:.100}")
-
-
-def _list_counter() -> Callable[[list[object]], list[object]]:
-    count = 0
-
-    def counted(items: list[object]) -> list[object]:
-        nonlocal count
-        count += 1
-        if count > LISTS_MAX:
-            raise ValueError(f"more than {LISTS_MAX} lists")
-        return items
-
-    return counted

@@ -31,7 +31,7 @@ from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
-from dynamo.rpc.messages import PROTOCOL_VERSION
+from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
 HELLO_BYTES_MAX = 4096
 """The largest first frame of a connection, whose sender is not identified yet."""

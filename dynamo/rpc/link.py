@@ -2,13 +2,11 @@
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import PeerError, PeerUnreachable
-
-if TYPE_CHECKING:
-    from dynamo.rpc.peers import Peers
+from dynamo.rpc.caller import Caller
 
 log = logging.getLogger(__name__)
 
@@ -16,6 +14,18 @@ REDIAL_S_MIN = 0.05
 REDIAL_S_MAX = 1.0
 """The pause between dials doubles from the minimum to the maximum. A node that returns is connected
 within the maximum plus the time of a dial; one that stays away costs one dial a second."""
+
+
+class Dialler(Protocol):
+    """What a link needs of its owner."""
+
+    async def dial(self, node: NodeId) -> Caller: ...
+
+    def add_caller(self, caller: Caller) -> None: ...
+
+    def dial_failed(self, node: NodeId, error: PeerError) -> None: ...
+
+    def pause_s(self, redial_s: float) -> float: ...
 
 
 class Link:
@@ -27,7 +37,7 @@ class Link:
         tried: at least one dial has ended.
     """
 
-    def __init__(self, peers: "Peers", node: NodeId) -> None:
+    def __init__(self, peers: Dialler, node: NodeId) -> None:
         self._peers = peers
         self._node = node
         self._loop = asyncio.get_running_loop()

@@ -19,7 +19,7 @@ from dynamo.rpc.caller import Caller, CallerOwner, OnReply, PeersLimits
 from dynamo.rpc.handshake import Identity
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.link import Link
-from dynamo.rpc.messages import Reply, Request
+from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
 
 log = logging.getLogger(__name__)
@@ -83,12 +83,14 @@ class Peers(CallerOwner):
         """The connected peers, as a live view."""
         return self._callers.keys()
 
-    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(
+        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R]
+    ) -> None:
         """Call a peer. `on_reply` is called exactly once, after this method has returned.
 
-        It gets the reply, or `PeerLost` if the connection ended or the time ran out after sending.
-        If nothing was sent, it gets `PeerUnreachable` (at once if there is no connection),
-        `HandshakeRefused`, `Overloaded`, or `BadRequest` if the request is too large.
+        It gets the reply, the peer's error, or `PeerLost` if the connection ended or the time ran
+        out after sending. If nothing was sent, it gets `PeerUnreachable` (at once if there is no
+        connection), `HandshakeRefused`, `Overloaded`, or `BadRequest` if the request is too large.
         """
         caller = self._callers.get(node)
         if caller is not None:
@@ -96,13 +98,14 @@ class Peers(CallerOwner):
         else:
             asyncio.get_running_loop().call_soon(on_reply, node, self._why_not(node))
 
-    async def call(self, node: NodeId, request: Request, timeout_s: float) -> Reply:
+    async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
         """Call a peer and wait for the reply. Waits for a dial in progress first.
 
         Raises:
             PeerError: no reply, see `send`; definite if nothing was sent.
             Overloaded: a limit of this connection was reached.
             BadRequest: the request is too large.
+            DynamoError: the peer's handler failed with it.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
@@ -110,7 +113,7 @@ class Peers(CallerOwner):
             link = self._link(node)
             if link is not None and link.attempt is not None:
                 await asyncio.wait([link.attempt], timeout=timeout_s)
-        answer: asyncio.Future[Reply] = loop.create_future()
+        answer: asyncio.Future[R] = loop.create_future()
         self.send(node, request, deadline_s - loop.time(), partial(_settle, answer))
         try:
             return await answer
@@ -286,7 +289,7 @@ class Peers(CallerOwner):
         return redial_s * self._rng.uniform(0.5, 1.0)
 
 
-def _settle(answer: asyncio.Future[Reply], _node: NodeId, outcome: Reply | DynamoError) -> None:
+def _settle(answer: asyncio.Future[R], _node: NodeId, outcome: R | DynamoError) -> None:
     if answer.done():
         return  # The caller was cancelled.
     if isinstance(outcome, DynamoError):

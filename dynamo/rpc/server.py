@@ -11,25 +11,26 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from dynamo.core.ids import Address, NodeId
-from dynamo.errors import BadRequest, DynamoError, ProtocolError, RequestError
+from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, RequestError
 from dynamo.rpc.connection import Connection, Connections, all_lost
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
 from dynamo.rpc.handshake import Identity, judge, refuse, welcome
 from dynamo.rpc.instances import Claim, Instances
-from dynamo.rpc.messages import Closing, Reply, Request
+from dynamo.rpc.messages.base import Closing, Reply, Request
 from dynamo.rpc.transit import Transit
 from dynamo.rpc.wire import Listener, Wire
 
 log = logging.getLogger(__name__)
 
-Respond = Callable[[Reply], None]
-"""Sends the reply to one request. Called once, at any time; does nothing if the connection has
-ended."""
+Respond = Callable[[Reply | DynamoError], None]
+"""Answers one request with its reply or an error. Called once, at any time; does nothing if the
+connection has ended."""
 
-Handle = Callable[[NodeId, Request, float, Respond], None]
+Handle = Callable[[NodeId, Request[Any], float, Respond], None]
 """Handles a request: peer, request, deadline in loop time, and the function that sends the reply.
 If it raises, the peer gets the error."""
 
@@ -258,16 +259,22 @@ class _PeerConnection(Connection):
         self._in_flight.add(call_id)
         self._last_id = call_id
         self._server.requests_in += 1
+        if request is None:
+            me = self._server.identity.node_id
+            self._respond(call_id, NotReady(f"{me} is too old a program for this request"))
+            return
         try:
             self._server.handle(node, request, deadline_s, partial(self._respond, call_id))
         except Exception as error:
             self._fail(call_id, request, error)
 
-    def _respond(self, call_id: int, reply: Reply) -> None:
+    def _respond(self, call_id: int, reply: Reply | DynamoError) -> None:
         if call_id not in self._in_flight:
             assert self._ended, "a request was answered twice"
             return
         self._in_flight.discard(call_id)
+        if isinstance(reply, DynamoError):
+            reply = to_failed(reply)
         try:
             frame = self._server.encoder.reply(call_id, reply)
         except Exception as error:
@@ -292,7 +299,7 @@ class _PeerConnection(Connection):
         text = f"the reply of {self._server.identity.node_id} cannot be sent: {error}"
         return self._server.encoder.reply(call_id, to_failed(RequestError(text)))
 
-    def _fail(self, call_id: int, request: Request, error: Exception) -> None:
+    def _fail(self, call_id: int, request: Request[Any], error: Exception) -> None:
         if not isinstance(error, DynamoError):
             kind = type(request).__name__
             log.error(
@@ -302,7 +309,7 @@ class _PeerConnection(Connection):
             )
             error = RequestError(f"{self._server.identity.node_id} failed at a {kind}")
         if call_id in self._in_flight:
-            self._respond(call_id, to_failed(error))
+            self._respond(call_id, error)
 
     # -- flow control --
 

@@ -25,7 +25,8 @@ from dynamo.node.requests.writes.forwarding import Written
 from dynamo.node.requests.writes.write import Write
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.sync.comparison import TreeAnswers
-from dynamo.rpc.messages import MISSING, Done
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage import objects
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from tests.planted.replacing import Bug, Wrong, replaced

@@ -82,7 +82,7 @@ def a_refused_write_keeps_its_answers():
 
 
 def a_stand_in_replaces_a_refusal():
-    return replaced(writes, "is_passed", lambda _: lambda reply: False)
+    return replaced(writes, "PlacementPassed", lambda _: None)
 
 
 def a_promise_is_forgotten():

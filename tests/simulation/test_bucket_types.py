@@ -11,7 +11,8 @@ from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
-from dynamo.rpc.messages import ConfirmType, Reply, TypeHeld
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
 from tests.simulation.support.links import Cut, Weather
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.scenario import in_world

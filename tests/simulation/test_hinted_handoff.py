@@ -13,9 +13,9 @@ from dynamo.core.figures import named
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest, QuorumError
-from dynamo.node.calls import Respond
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX
-from dynamo.rpc.messages import ReplicaPut
+from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.server import Respond
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import (
     held,

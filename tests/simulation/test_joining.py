@@ -16,7 +16,7 @@ from dynamo.errors import BadRequest, NotReady, Overloaded
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Written
-from dynamo.rpc.messages import GossipExchange, GossipFacts
+from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
 from dynamo.storage.memory_engine import Fault
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints

@@ -16,7 +16,8 @@ from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumE
 from dynamo.node.node import Node
 from dynamo.node.requests.tracing import Trace
 from dynamo.rpc.failures import TEXT_CHARS_MAX
-from dynamo.rpc.messages import Failed, ForwardPut, PutDone, ReplicaPut, Reply, Request
+from dynamo.rpc.messages.base import Failed, Reply, Request
+from dynamo.rpc.messages.replicas import ForwardPut, PutDone, ReplicaPut
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import held, primaries
 from tests.simulation.support.links import Cut
@@ -463,7 +464,7 @@ def test_a_write_that_was_stored_is_not_denied_for_an_answer_that_makes_no_sense
 
         def garbled(reply: Reply) -> Reply:
             assert isinstance(reply, PutDone)
-            return reply._replace(state=state)
+            return PutDone(reply.acks, state, reply.receipt)
 
         node, key = forwarding_to_a_liar(world, garbled)
         with pytest.raises(OutcomeUnknown, match="makes no sense") as caught:

@@ -10,7 +10,8 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady, StartupError
 from dynamo.node.calls import call
 from dynamo.node.node import Node
-from dynamo.rpc.messages import ReplicaPut, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, World, until
@@ -95,7 +96,7 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
         async def write(node: Node) -> Reply:
             removed.view.learn(record.removed().to_fact())
             assert not removed.serving
-            return await call(node._send, N3, ReplicaPut(key, state, ""), 2.0)
+            return await call(node.dispatch.send, N3, ReplicaPut(key, state, ""), 2.0)
 
         with pytest.raises(NotReady, match="n3 was removed"):
             await world.call(N1, write)
@@ -117,7 +118,7 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
 
         async def write(node: Node) -> Reply:
             there.view.learn(record.removed().to_fact())
-            return await call(node._send, N1, ReplicaPut(key, state, ""), 2.0)
+            return await call(node.dispatch.send, N1, ReplicaPut(key, state, ""), 2.0)
 
         with pytest.raises(NotReady, match="n3 was removed"):
             await world.call(N3, write)

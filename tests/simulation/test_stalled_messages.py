@@ -11,7 +11,7 @@ from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.node.node import Node
-from dynamo.rpc.messages import ReplicaPut
+from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.planted.tombstone_bugs import takes_messages_however_old
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
@@ -37,7 +37,7 @@ def send_put(world: World, sender: NodeId, target: NodeId) -> None:
     request = ReplicaPut(encode_key(KEY), encode_siblings(state), "")
 
     async def send(node: Node) -> None:
-        node._send(target, request, TIMEOUT_S, lambda _node, _reply: None)
+        node.dispatch.send(target, request, TIMEOUT_S, lambda _node, _reply: None)
 
     asyncio.get_running_loop().create_task(world.call(sender, send))
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from dynamo.core.cluster.ring import Slot
 from dynamo.errors import DynamoError
-from dynamo.rpc.messages import KeysPage, Reply
+from dynamo.rpc.messages.coverage import KeysPage
 from dynamo.storage.hints.hint_format import hint_place
 from dynamo.storage.records import PARTITION_BYTES, place_of
 
@@ -60,13 +60,13 @@ class ReplicaScan:
         self._live: list[bytes] = []
         self._dead: list[bytes] = []
 
-    def take(self, reply: Reply | DynamoError, is_valid: Callable[[KeysPage], bool]) -> None:
+    def take(self, reply: KeysPage | DynamoError, is_valid: Callable[[KeysPage], bool]) -> None:
         """Take an answer. One that does not go on behind the page before counts as a failure."""
         self.is_asked = False
-        if type(reply) is not KeysPage or not is_valid(reply) or not self._goes_on(reply):
+        if isinstance(reply, DynamoError) or not is_valid(reply) or not self._goes_on(reply):
             self.has_failed = True
         elif self.slot.stands_in_for is None:
-            self._live, self._dead, self.last = reply
+            self._live, self._dead, self.last = reply.keys, reply.dead, reply.last
             self.has_page = True
         else:
             self._gather(reply)

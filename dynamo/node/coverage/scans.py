@@ -23,11 +23,19 @@ from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.joint_quorum import share_of
 from dynamo.core.quorum import Conflicts, ReadQuorum
-from dynamo.errors import CodecError, DeadlineExceeded, DynamoError, QuorumError, StorageError
-from dynamo.node.calls import Send, is_passed
+from dynamo.errors import (
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    PlacementPassed,
+    QuorumError,
+    StorageError,
+)
+from dynamo.node.calls import Send
 from dynamo.node.coverage.replica_scans import ReplicaScan, order
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages import KeysPage, ListKeys, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 
 PAGE_KEYS: Final = 500
 
@@ -155,7 +163,7 @@ class Coverage:
 
     def is_valid(self, page: KeysPage) -> bool:
         """Whether a page has only keys that were asked for, and not too many."""
-        keys, dead, _ = page
+        keys, dead = page.keys, page.dead
         return max(len(keys), len(dead)) <= PAGE_KEYS and all(map(self._is_wanted, keys + dead))
 
     def _is_wanted(self, key: bytes) -> bool:
@@ -290,11 +298,11 @@ class Scan:
         self._tried.add(slot.node)
         self._replicas.append(ReplicaScan(slot, self._merged_until))
 
-    def _on_reply(self, replica: ReplicaScan, reply: Reply | DynamoError) -> None:
+    def _on_reply(self, replica: ReplicaScan, reply: KeysPage | DynamoError) -> None:
         coverage, node = self.coverage, replica.slot.node
         if replica not in self._replicas:
             return  # it was asked with an older placement
-        if is_passed(reply):
+        if isinstance(reply, PlacementPassed):
             self._begin_anew()
             return
         if isinstance(reply, StorageError):

@@ -25,16 +25,15 @@ from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_name
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
-from dynamo.node.calls import Respond
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Handlers, Part
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.failures import to_error, to_failed
-from dynamo.rpc.messages import ConfirmType, Failed, TypeHeld
+from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
 from dynamo.rpc.peers import Peers
+from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
 
@@ -208,10 +207,8 @@ class BucketTypes(Part):
         """Ask a node to confirm a type. Returns the reason if it does not, otherwise None."""
         try:
             held = await self._peers.call(node, ConfirmType(encode_fact(fact)), timeout_s)
-            if isinstance(held, Failed):
-                raise to_error(held)
-            if not isinstance(held, TypeHeld) or len(held.members) > FACTS_MAX:
-                raise ProtocolError(f"{node} answered with {type(held).__name__}")
+            if len(held.members) > FACTS_MAX:
+                raise ProtocolError(f"{node} names more than {FACTS_MAX} members")
             newest = decode_fact(held.fact)
             if newest.name == fact.name:
                 self._view.learn(newest)
@@ -231,9 +228,9 @@ class BucketTypes(Part):
         try:
             respond(await self._confirmed(decode_fact(asked.fact)))
         except DynamoError as error:
-            respond(to_failed(error))
+            respond(error)
         except Exception:
-            respond(to_failed(OutcomeUnknown(f"{self._view.me} failed at confirming a type")))
+            respond(OutcomeUnknown(f"{self._view.me} failed at confirming a type"))
             raise
 
     async def _confirmed(self, fact: Fact) -> TypeHeld:

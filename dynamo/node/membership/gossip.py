@@ -29,16 +29,8 @@ from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, Proto
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.rpc.connection import PeerWarnings
-from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages import (
-    Failed,
-    GossipDigest,
-    GossipExchange,
-    GossipFacts,
-    GossipOffer,
-    Reply,
-    Request,
-)
+from dynamo.rpc.messages.base import R, Reply, Request
+from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, GossipOffer
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
@@ -118,7 +110,7 @@ class Gossip(Part):
         deadline_s = asyncio.get_running_loop().time() + timeout_s
         offer = GossipOffer(self._view.facts.hash)
         digest = await self._ask(node, offer, self._timeout_s, deadline_s)
-        if not isinstance(digest, GossipDigest) or len(digest.names) > FACTS_MAX:
+        if len(digest.names) > FACTS_MAX:
             raise _unexpected(node, digest)
         if digest.names:
             await self._exchange_pieces(node, digest, deadline_s)
@@ -130,7 +122,7 @@ class Gossip(Part):
         no_room: Overloaded | None = None
         while any(piece := trade.next_piece()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
-            if not isinstance(reply, GossipFacts) or not is_piece(reply.facts):
+            if not is_piece(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
             no_room = refused or no_room
@@ -139,13 +131,10 @@ class Gossip(Part):
             raise no_room
 
     async def _ask(
-        self, node: NodeId, request: Request, timeout_s: float, deadline_s: float
-    ) -> Reply:
+        self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float
+    ) -> R:
         left_s = deadline_s - asyncio.get_running_loop().time()
-        reply = await self._peers.call(node, request, min(timeout_s, left_s))
-        if isinstance(reply, Failed):
-            raise to_error(reply)
-        return reply
+        return await self._peers.call(node, request, min(timeout_s, left_s))
 
     @property
     def _timeout_s(self) -> float:

@@ -18,7 +18,8 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.rpc.messages import Heartbeat, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)

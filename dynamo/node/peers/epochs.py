@@ -18,38 +18,21 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.placement import NAME, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.errors import CodecError, DynamoError, Overloaded, PlacementAhead, PlacementPassed
-from dynamo.node.calls import DONE, OnReply, Respond, is_ahead, is_passed
+from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Asked, Handlers, Part, answered_by
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import (
-    ANY_EPOCH,
-    AskVote,
-    Failed,
-    ForwardPut,
-    LearnPlacement,
-    ListKeys,
-    ListTreeKeys,
-    PlacementHeld,
-    ReadPlacement,
-    ReadTrees,
-    ReplicaGet,
-    ReplicaGetPart,
-    ReplicaGets,
-    ReplicaPut,
-    ReplicaPutPart,
-    ReplicaPuts,
-    Reply,
-    Request,
-)
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import ANY_EPOCH, Fence, R, Reply, Request
+from dynamo.rpc.messages.placement import LearnPlacement, PlacementHeld, ReadPlacement
 from dynamo.rpc.peers import Peers
+from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
 
@@ -67,9 +50,6 @@ BEHIND_REQUESTS_MAX = 8192
 
 READINGS_MAX = 3
 """Nodes whose placement is read at the same time, so that a silent one delays nothing."""
-
-_OF_KEY = ReplicaPut | ReplicaGet | ReplicaPutPart | ReplicaGetPart | ForwardPut
-_OF_ALL = ReadTrees | ListTreeKeys | AskVote
 
 
 def _settle(future: asyncio.Future[_T], result: _T) -> None:
@@ -98,28 +78,31 @@ class Epochs(Part):
 
     # -- requests of others ----------------------------------------------------------------------
 
-    def check(self, request: Request) -> None:
+    def check(self, request: Request[Any]) -> None:
         """Check that this node may answer a request of a peer.
 
         Raises:
             PlacementAhead: it must learn a newer placement first.
             PlacementPassed: the sender must.
         """
-        epoch: int = getattr(request, "epoch", ANY_EPOCH)
-        ring = self._view.ring
+        fence = request.fence
+        if fence is Fence.NONE:
+            return
+        fields: Any = request  # the fence says which it has
+        epoch, ring = fields.epoch, self._view.ring
         # Hints belong to no replica set, so stand-ins take and show them at any time.
         if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
             return
         if epoch > ring.epoch:
             raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
-        if isinstance(request, _OF_KEY):
-            has_changed = ring.changed(ring.partition_of(request.key)) > epoch
-        elif isinstance(request, ReplicaGets | ReplicaPuts):
-            has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in request.keys)
-        elif isinstance(request, ListKeys):
-            has_changed = ring.changed(request.partition % ring.partitions) > epoch
-        else:
-            has_changed = isinstance(request, _OF_ALL)
+        match fence:
+            case Fence.KEY | Fence.KEYS:
+                keys = [fields.key] if fence is Fence.KEY else fields.keys
+                has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in keys)
+            case Fence.PARTITION:
+                has_changed = ring.changed(fields.partition % ring.partitions) > epoch
+            case Fence.KNOWN | Fence.ALL:
+                has_changed = fence is Fence.ALL
         if has_changed:
             raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
 
@@ -130,7 +113,7 @@ class Epochs(Part):
         self._view.learn(fact)
         if asked.node in self._waiting_senders:  # it sends one at a time, so it gave that one up
             epoch, respond = self._waiting_senders.pop(asked.node)
-            respond(to_failed(PlacementAhead(f"epoch {epoch} is not on the disk yet")))
+            respond(PlacementAhead(f"epoch {epoch} is not on the disk yet"))
         self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
         self._on_placement()
 
@@ -173,7 +156,9 @@ class Epochs(Part):
 
     # -- requests to others ----------------------------------------------------------------------
 
-    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
         """Send a request. If the node is behind, it is told the placement, and asked again.
 
         If it does not learn, `on_reply` gets `PlacementAhead`, up to `LEARN_S_MAX` late.
@@ -185,28 +170,27 @@ class Epochs(Part):
 
     def _received(
         self,
-        request: Request,
+        request: Request[Any],
         until_s: float,
-        lessons: int,
-        on_reply: OnReply,
+        sends_left: int,
+        on_reply: OnReply[Any],
         node: NodeId,
         reply: Reply | DynamoError,
     ) -> None:
-        if type(reply) is Failed:
-            if is_ahead(reply) and lessons:
-                again = partial(self._received, request, until_s, lessons - 1, on_reply)
-                self._teach(node, partial(self._send_again, node, request, until_s, again))
-                return
-            if is_passed(reply):
-                self._catch_up(node, request)
+        if type(reply) is PlacementAhead and sends_left:
+            again = partial(self._received, request, until_s, sends_left - 1, on_reply)
+            self._send_placement(node, partial(self._send_again, node, request, until_s, again))
+            return
+        if type(reply) is PlacementPassed:
+            self._catch_up(node, request)
         on_reply(node, reply)
 
     def _send_again(
         self,
         node: NodeId,
-        request: Request,
+        request: Request[Any],
         until_s: float,
-        on_reply: OnReply,
+        on_reply: OnReply[Any],
         error: DynamoError | None,
     ) -> None:
         remaining_s = until_s - self._clock_s()
@@ -215,28 +199,30 @@ class Epochs(Part):
         else:
             on_reply(node, error or PlacementAhead(f"{node} learnt the placement too late"))
 
-    async def call(self, node: NodeId, request: Request, timeout_s: float) -> Reply:
-        """Like `send`, and wait for the answer, which may be `Failed`, and for a dial in progress.
+    async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
+        """Like `send`, and wait for the reply, and for a dial in progress.
 
         Raises:
             PlacementAhead: the node did not learn the placement in time.
-            DynamoError: there was no answer.
+            DynamoError: there was no answer, or it was an error.
         """
         until_s = self._clock_s() + timeout_s
         for _ in range(PLACEMENT_SENDS_MAX + 1):
-            reply = await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
-            if is_passed(reply):
+            try:
+                return await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
+            except PlacementPassed:
                 self._catch_up(node, request)
-            if not is_ahead(reply):
-                return reply
-            taught: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
-            self._teach(node, partial(_settle, taught))
-            await asyncio.wait([taught], timeout=until_s - self._clock_s())
-            if not taught.done() or taught.result() is not None:
+                raise
+            except PlacementAhead:
+                pass
+            sent: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
+            self._send_placement(node, partial(_settle, sent))
+            await asyncio.wait([sent], timeout=until_s - self._clock_s())
+            if not sent.done() or sent.result() is not None:
                 break
         raise PlacementAhead(f"{node} did not learn the placement")
 
-    def _teach(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
+    def _send_placement(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
         """Tell a node this one's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
@@ -256,7 +242,7 @@ class Epochs(Part):
         request = LearnPlacement(encode_fact(placement.to_fact()))
         self._peers.send(node, request, LEARN_S_MAX, learnt)
 
-    def _catch_up(self, node: NodeId, refused: Request) -> None:
+    def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
         """Read the placement of a node that knows a newer one, unless one has arrived since."""
         known = self._view.facts.get(NAME)
         if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
@@ -265,9 +251,9 @@ class Epochs(Part):
             return
         self._reading.add(node)
 
-        def read(node: NodeId, reply: Reply | DynamoError) -> None:
+        def read(node: NodeId, reply: PlacementHeld | DynamoError) -> None:
             self._reading.discard(node)
-            if not isinstance(reply, PlacementHeld) or not reply.fact:
+            if isinstance(reply, DynamoError) or not reply.fact:
                 return
             try:
                 self._view.learn(decode_fact(reply.fact))

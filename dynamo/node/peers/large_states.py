@@ -18,14 +18,18 @@ import asyncio
 import hashlib
 from collections.abc import Callable, Iterator
 from itertools import count
+from typing import Any
+
+from msgspec.structs import astuple
 
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
-from dynamo.node.calls import DONE, OnReply, Respond, Send
+from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Asked, Handlers, Part, answered_by
-from dynamo.rpc.messages import (
-    Done,
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.replicas import (
     Held,
     HeldLarge,
     HeldPart,
@@ -33,9 +37,8 @@ from dynamo.rpc.messages import (
     ReplicaGetPart,
     ReplicaPut,
     ReplicaPutPart,
-    Reply,
-    Request,
 )
+from dynamo.rpc.server import Respond
 
 LARGE_BYTES = 2**20
 
@@ -92,13 +95,15 @@ class Transfer(Part):
             ReplicaPutPart: self._put_part,
         }
 
-    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
         """Send a request to a peer. `on_reply` is called once, as if there was only one message."""
         if type(request) is ReplicaPut:
             if len(request.state) > self._plain_bytes_max:
                 self._put(node, request, timeout_s, on_reply)
                 return
-        elif type(request) is ReplicaGet and not request.version_only:
+        elif type(request) is ReplicaGet:
             on_reply = self._or_fetch_parts(request, timeout_s, on_reply)
         self._send(node, request, timeout_s, on_reply)
 
@@ -111,7 +116,7 @@ class Transfer(Part):
         return max(timeout_s, min(timeout_s + size_bytes / BYTES_PER_S_MIN, self._timeout_s_max))
 
     def _send_until(
-        self, node: NodeId, request: Request, until_s: float, on_reply: OnReply
+        self, node: NodeId, request: Request[Any], until_s: float, on_reply: OnReply[Any]
     ) -> None:
         remaining_s = until_s - _now_s()
         if remaining_s > 0:
@@ -121,8 +126,10 @@ class Transfer(Part):
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def _put(self, node: NodeId, request: ReplicaPut, timeout_s: float, on_reply: OnReply) -> None:
-        key, state, stands_in_for, epoch = request
+    def _put(
+        self, node: NodeId, request: ReplicaPut, timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
+        key, state, stands_in_for, epoch = astuple(request)
         timeout_s = self._timeout_s(timeout_s, len(state))
         if self.fits(state):
             self._send(node, request, timeout_s, on_reply)
@@ -154,7 +161,9 @@ class Transfer(Part):
 
     # -- reading ---------------------------------------------------------------------------------
 
-    def _or_fetch_parts(self, request: ReplicaGet, timeout_s: float, on_reply: OnReply) -> OnReply:
+    def _or_fetch_parts(
+        self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any]
+    ) -> OnReply[Any]:
         """The callback for a read. If the state is large, it fetches the parts first."""
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:
@@ -167,7 +176,7 @@ class Transfer(Part):
         return received
 
     def _fetch(
-        self, node: NodeId, request: ReplicaGet, until_s: float, reads: int, on_reply: OnReply
+        self, node: NodeId, request: ReplicaGet, until_s: float, reads: int, on_reply: OnReply[Any]
     ) -> None:
         """Fetch all parts of a state. If it changes meanwhile, begin again, up to `reads` times."""
         state = bytearray()
@@ -177,9 +186,9 @@ class Transfer(Part):
             part = ReplicaGetPart(request.key, request.stands_in_for, len(state), request.epoch)
             self._send_until(node, part, until_s, received)
 
-        def received(node: NodeId, reply: Reply | DynamoError) -> None:
+        def received(node: NodeId, reply: HeldPart | DynamoError) -> None:
             nonlocal version
-            if not isinstance(reply, HeldPart):
+            if isinstance(reply, DynamoError):
                 on_reply(node, reply)
                 return
             version = version or reply.version
@@ -203,11 +212,11 @@ class Transfer(Part):
 
     def part(self, request: ReplicaGetPart) -> HeldPart:
         """The answer to a peer that requests a part of a state."""
-        state, may_lack = self._held(ReplicaGet(request.key, request.stands_in_for, False))
-        offset = max(request.offset, 0)
+        held = self._held(ReplicaGet(request.key, request.stands_in_for, False))
+        state, offset = held.data, max(request.offset, 0)
         data = state[offset : offset + self._part_bytes_max]
         digest = hashlib.blake2b(clock_of(state) if state else b"", digest_size=_VERSION_BYTES)
-        return HeldPart(data, len(state), digest.digest(), may_lack)
+        return HeldPart(data, len(state), digest.digest(), held.may_lack)
 
 
 class _State:

@@ -22,7 +22,7 @@ from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import Identity
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.messages import GossipExchange, GossipOffer, Heartbeat
+from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Handle, Server, ServerLimits
 from dynamo.rpc.wire import Wire

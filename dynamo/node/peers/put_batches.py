@@ -7,19 +7,17 @@ framed, checked, timed and answered one by one.
 import asyncio
 import logging
 from collections.abc import Sized
+from typing import Any
+
+from msgspec.structs import astuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
-from dynamo.node.calls import DONE, OnReply, Send
-from dynamo.rpc.messages import (
-    KEYS_MAX,
-    Failed,
-    PutsFailed,
-    ReplicaPut,
-    ReplicaPuts,
-    Reply,
-    Request,
-)
+from dynamo.node.calls import DONE, Send
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.failures import to_error
+from dynamo.rpc.messages.base import Failed, Reply, Request
+from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +34,7 @@ class _Batch:
         self.until_s = until_s
         self.size_bytes = 0
         self.puts: list[ReplicaPut] = []
-        self.callbacks: list[OnReply] = []
+        self.callbacks: list[OnReply[Any]] = []
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         count = len(self.callbacks)
@@ -59,7 +57,9 @@ class PutBatches:
         self._loop = asyncio.get_running_loop()
         self._open: dict[NodeId, _Batch] = {}
 
-    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
         """Send a request. A batch has the time limit of its first write."""
         if type(request) is not ReplicaPut or request.stands_in_for or node == self._me:
             self._send(node, request, timeout_s, on_reply)
@@ -101,10 +101,10 @@ class PutBatches:
 
 def _each(failed: PutsFailed, count: int) -> list[Reply | DynamoError]:
     """The reply to each write of a batch."""
-    columns: tuple[Sized, ...] = failed
+    columns: tuple[Sized, ...] = astuple(failed)
     if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in failed.positions):
         return [PeerLost("the answer to a batch of writes makes no sense")] * count
     replies: list[Reply | DynamoError] = [DONE] * count
-    for position, code, text, definite in zip(*failed, strict=True):
-        replies[position] = Failed(code, text, "", 0, 0, definite)
+    for position, code, text, definite in zip(*astuple(failed), strict=True):
+        replies[position] = to_error(Failed(code, text, "", 0, 0, definite))
     return replies

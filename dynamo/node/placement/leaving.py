@@ -21,7 +21,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.partition_pages import root_of
-from dynamo.rpc.messages import Done, ReplicaPut
+from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.trees import Trees
@@ -127,8 +127,8 @@ class Leaving(Part):
                 return
             request = ReplicaPut(key, state, "" if node == target else target)
             with contextlib.suppress(DynamoError):  # the next node is asked
-                if isinstance(await call(self._send, node, request, self._call_timeout_s), Done):
-                    missing = 0 if node == target else missing - 1
+                await call(self._send, node, request, self._call_timeout_s)
+                missing = 0 if node == target else missing - 1
             if not missing:
                 self._hints.drop(target, key, state, lambda _error: None)  # or it is found again
                 return

@@ -22,7 +22,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
-from dynamo.rpc.messages import PlanHeld, ReadPlan
+from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
 
 PLANS_MAX: Final = 64
 """The plans that a node remembers; the oldest are forgotten."""

@@ -14,7 +14,8 @@ from dynamo.node.calls import Send, committed
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.placement.voter import Voter
-from dynamo.rpc.messages import AskVote, Reply, VoteGiven
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.placement import AskVote, VoteGiven
 
 log = logging.getLogger(__name__)
 

@@ -10,7 +10,8 @@ from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.rpc.messages import ProgressMade, ReadProgress, Reply, Request
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.placement import ProgressMade, ReadProgress
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +51,7 @@ class Surveys(Part):
                 log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})
         return told
 
-    async def call_all(self, request: Request) -> dict[NodeId, Reply | DynamoError]:
+    async def call_all(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:
         """The replies of all nodes that can be reached, this one included."""
         requests = dict.fromkeys(sorted(self._view.reachable), request)
         return await call_all(self._send, requests, ANSWER_S_MAX)

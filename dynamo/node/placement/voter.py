@@ -23,8 +23,7 @@ from dynamo.core.moves.agreement import (
 from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import AskVote, VoteGiven
+from dynamo.rpc.messages.placement import AskVote, VoteGiven
 from dynamo.storage.engine import Engine, OnCommit, Put, Table
 
 _KEY: Final = b"votes"
@@ -92,7 +91,7 @@ class Voter(Part):
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
         given = VoteGiven(self._drawn, *vote.promised, *vote.accepted, vote.value)
-        self.store(lambda error: asked.respond(given if error is None else to_failed(error)))
+        self.store(lambda error: asked.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:
         """Vote. The vote counts after `store`.

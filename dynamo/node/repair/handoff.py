@@ -26,13 +26,14 @@ from typing import NamedTuple
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, Overloaded, PeerError
-from dynamo.node.calls import Send, has, is_overloaded
+from dynamo.node.calls import Send, has
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks, woken
-from dynamo.rpc.messages import Done, ReplicaPut, Reply
+from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
 
@@ -265,7 +266,7 @@ class Handoff(Part):
 def _outcome_of(node: NodeId, reply: Reply | DynamoError) -> _Outcome:
     if isinstance(reply, Done):
         return _Outcome.DELIVERED
-    if isinstance(reply, PeerError) or is_overloaded(reply):
+    if isinstance(reply, PeerError | Overloaded):
         return _Outcome.UNANSWERED
     log.warning("a hint was refused", extra={"target": node, "reason": str(reply)[:200]})
     return _Outcome.REFUSED

@@ -5,12 +5,14 @@ from functools import partial
 
 from dynamo.core.codec import clock_of
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.node.calls import DONE, Respond
+from dynamo.node.calls import DONE
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import KEYS_MAX, CopiesHeld, Failed, PutsFailed, ReplicaGets, ReplicaPuts
+from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, PutsFailed, ReplicaGets, ReplicaPuts
+from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 
@@ -69,7 +71,9 @@ class BatchAnswers(Part):
 
         def ended(position: int, error: DynamoError | None) -> None:
             nonlocal awaited
-            if error is not None and isinstance(why := self._replica.outcome(error), Failed):
+            if error is not None:
+                self._replica.outcome(error)
+                why = to_failed(error)
                 failed.positions.append(position)
                 failed.codes.append(why.code)
                 failed.texts.append(why.text)

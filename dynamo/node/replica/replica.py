@@ -12,21 +12,14 @@ from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import BadRequest, Corrupted, DynamoError, NotReady, StorageError
-from dynamo.node.calls import DONE, Respond
+from dynamo.node.calls import DONE
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stats import Counters
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import (
-    MISSING,
-    Done,
-    Failed,
-    Held,
-    KeysPage,
-    ListKeys,
-    ReplicaGet,
-    ReplicaPut,
-)
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.server import Respond
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 
@@ -116,17 +109,17 @@ class Replica(Part):
         """
         self._hints.growth_bytes(stands_in_for, key, state)
 
-    def outcome(self, error: DynamoError | None) -> Done | Failed:
+    def outcome(self, error: DynamoError | None) -> Done | DynamoError:
         """The answer to a write, after its commit. Failed commits are counted and logged."""
         if error is None:
             return DONE
         if not isinstance(error, StorageError):
-            return to_failed(error)
+            return error
         failed = self._counters.commits_failed
         self._counters.commits_failed += 1
         if failed % LOG_EVERY == 0:
             log.error("a write could not be stored", extra={"reason": str(error), "before": failed})
-        return to_failed(error)
+        return error
 
     def _count_failed_read(self, error: StorageError) -> None:
         """Count and log a failed read. Scrubbing reports damaged records."""
@@ -214,7 +207,8 @@ class Replica(Part):
         self, request: ListKeys, policy: Conflicts
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """Keys with their states (b"" if damaged), and the last key if there may be more."""
-        partition, bucket, after, limit = request[:4]
+        partition, bucket = request.partition, request.bucket
+        after, limit = request.after, request.limit
         objects = self._objects
         if request.stands_in_for:
             target = _primary_of(request)

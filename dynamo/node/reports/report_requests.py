@@ -7,16 +7,18 @@ standard library encodes them, because names that are not UTF-8 hold surrogates.
 import json
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded
-from dynamo.node.calls import OnReply, Send, call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.rpc.messages import AskReport, Reply, ReportMade, Request
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.messages.reports import AskReport, ReportMade
 
 _T = TypeVar("_T")
 
@@ -77,7 +79,7 @@ class Inquiry(Part):
         return {node: _decoded(replies.get(node), shape) for node in members}
 
     def _send_timed(
-        self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
         sent_s = self._clock_s()
 

@@ -37,7 +37,7 @@ from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stats import Stats
-from dynamo.rpc.messages import ForwardPut, PutDone
+from dynamo.rpc.messages.replicas import ForwardPut, PutDone
 
 
 class Coordinator:

@@ -23,7 +23,7 @@ from dynamo.core.receipts import (
     version_tag,
 )
 from dynamo.errors import CodecError, DynamoError, PeerLost, RequestError
-from dynamo.rpc.messages import Done, Failed, Reply
+from dynamo.rpc.messages.base import Done, Reply
 
 log = logging.getLogger(__name__)
 
@@ -292,8 +292,6 @@ def untraced_account(
 def _failure(reply: Reply | DynamoError) -> tuple[Outcome, str]:
     if isinstance(reply, PeerLost):
         return Outcome.NO_ANSWER, str(reply)
-    if isinstance(reply, Failed):
-        return Outcome.FAILED, reply.text
     if isinstance(reply, DynamoError):
         return Outcome.FAILED, str(reply)
     return Outcome.FAILED, "its answer makes no sense"

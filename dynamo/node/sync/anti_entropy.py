@@ -24,7 +24,6 @@ from dynamo.errors import (
     DynamoError,
     Overloaded,
     PeerError,
-    ProtocolError,
     StorageError,
 )
 from dynamo.node.calls import Send, call, give, held_clock
@@ -35,14 +34,9 @@ from dynamo.node.stats import Counters
 from dynamo.node.sync.comparison import ANY_N, Ask, Comparison, Difference, TreeAnswers
 from dynamo.node.sync.pulling import Pulling
 from dynamo.node.tasks import woken
-from dynamo.rpc.messages import (
-    Held,
-    ListTreeKeys,
-    ReadTrees,
-    ReplicaGet,
-    Reply,
-    TreeDigests,
-)
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
 
@@ -280,8 +274,6 @@ class AntiEntropy(Part):
             held = await call(self._send, peer, asked, self._call_timeout_s)
         except Corrupted:  # the record is damaged there, so the peer lacks everything
             return Clock(entries={})
-        if not isinstance(held, Held):
-            raise ProtocolError("no answer to a read")
         return held_clock(held.data)
 
     async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:

@@ -16,14 +16,8 @@ from dynamo.errors import BadRequest, NotReady, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import (
-    ANY_EPOCH,
-    ListTreeKeys,
-    ReadTrees,
-    Reply,
-    TreeDigests,
-    TreeKeys,
-)
+from dynamo.rpc.messages.base import ANY_EPOCH, Reply
+from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.storage.tree_index import Entry
 from dynamo.storage.trees import Trees
 

@@ -28,15 +28,9 @@ from dynamo.node.sync.comparison import (
     checked_digests,
     partitions_of,
 )
-from dynamo.rpc.messages import (
-    MISSING,
-    Held,
-    ListTreeKeys,
-    ReadTrees,
-    ReplicaGet,
-    Reply,
-    TreeDigests,
-)
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
+from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.storage.trees import Trees
 
 READ_AGAIN_S = 1.0
@@ -255,9 +249,8 @@ class Divergence:
             with contextlib.suppress(DynamoError):
                 request = ReplicaGet(key, "", True)
                 held = await call(self._send, node, request, self._call_timeout_s)
-                if isinstance(held, Held):
-                    held_clock(held.data)
-                    clocks[node] = held.data
+                held_clock(held.data)
+                clocks[node] = held.data
         return clocks
 
     def _primaries(self, partition: int, n: int) -> tuple[NodeId, ...]:

@@ -25,7 +25,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, root_of
 from dynamo.node.sync.pulling import Pulling
-from dynamo.rpc.messages import ListPartition, PartitionPage
+from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
 
@@ -203,7 +203,7 @@ class Copying(Part):
         trees, root = self._trees.trees_of(partition), root_of(self._trees, partition)
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
-        if not isinstance(page, PartitionPage) or len(page.keys) != len(page.digests):
+        if len(page.keys) != len(page.digests):
             raise ProtocolError("not a page of keys")
         if page.last and page.last <= after:
             raise ProtocolError("a page does not continue the one before")

@@ -18,7 +18,7 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.node.stats import Counters
 from dynamo.node.sync.pulling import PAGE_BYTES_MAX, PAGE_KEYS_MAX, page_units
-from dynamo.rpc.messages import DigestsHeld, ReadDigests
+from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tree_index import state_digest
 from dynamo.storage.trees import Trees
@@ -137,7 +137,7 @@ class Orphans(Part):
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Those of some keys that a primary has, after it was sent the ones that differ."""
         reply = await call(self._send, node, ReadDigests([*digests]), self._call_timeout_s)
-        if not isinstance(reply, DigestsHeld) or len(reply.digests) != len(digests):
+        if len(reply.digests) != len(digests):
             raise ProtocolError("no answer to a read of digests")
         return {
             key: ours

@@ -7,8 +7,7 @@ from typing import Final
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import ListPartition, PartitionPage
+from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.trees import Trees
 
 PAGE_KEYS_MAX: Final = 256
@@ -34,9 +33,9 @@ class Inventory(Part):
 
         def respond(error: StorageError | None) -> None:
             try:
-                asked.respond(self._page(request) if error is None else to_failed(error))
+                asked.respond(self._page(request) if error is None else error)
             except DynamoError as failure:
-                asked.respond(to_failed(failure))
+                asked.respond(failure)
 
         if request.after:
             respond(None)

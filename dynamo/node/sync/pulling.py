@@ -9,15 +9,16 @@ how long to wait before the next request.
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, ProtocolError, StorageError
 from dynamo.node.calls import Send
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.rpc.failures import to_error, to_failed
-from dynamo.rpc.messages import MISSING, Failed, Held, ReadStates, ReplicaGet, Reply, StatesHeld
+from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet
+from dynamo.rpc.messages.sync import ReadStates, StatesHeld
 from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
@@ -62,7 +63,7 @@ class Pulling(Part):
             try:
                 asked.respond(self._states(request))
             except DynamoError as error:
-                asked.respond(to_failed(error))
+                asked.respond(error)
 
         self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
 
@@ -103,7 +104,7 @@ class Pulling(Part):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     async def _merged(
-        self, peer: NodeId, keys: Sequence[bytes], request: ReadStates | ReplicaGet
+        self, peer: NodeId, keys: Sequence[bytes], request: Request[Any]
     ) -> tuple[list[bytes], int]:
         """The states that came, once they are on disk, and the pause that the peer asks for."""
         ended = asyncio.Event()
@@ -119,10 +120,10 @@ class Pulling(Part):
             if not awaited:
                 ended.set()
 
-        def on_reply(_node: NodeId, reply: Reply | DynamoError) -> None:
+        def on_reply(_node: NodeId, reply: Held | StatesHeld | DynamoError) -> None:
             nonlocal page, awaited
             try:
-                page = _page_in(reply, request)
+                page = _page_in(reply, len(keys))
                 for key, state in zip(keys, page.states, strict=False):
                     if state != MISSING:
                         self._objects.merge(key, state, stored)
@@ -138,15 +139,14 @@ class Pulling(Part):
         return page.states, page.pause_ms
 
 
-def _page_in(reply: Reply | DynamoError, request: ReadStates | ReplicaGet) -> StatesHeld:
-    if isinstance(reply, DynamoError | Failed):
-        raise to_error(reply) if isinstance(reply, Failed) else reply
-    if isinstance(request, ReplicaGet):
-        if isinstance(reply, Held):
-            return StatesHeld([reply.data], 0)
-    elif isinstance(reply, StatesHeld) and len(reply.states) <= len(request.keys):
-        return reply
-    raise ProtocolError(f"{type(reply).__name__} is no answer to {type(request).__name__}")
+def _page_in(reply: Held | StatesHeld | DynamoError, keys: int) -> StatesHeld:
+    if isinstance(reply, DynamoError):
+        raise reply
+    if isinstance(reply, Held):
+        return StatesHeld([reply.data], 0)
+    if len(reply.states) > keys:
+        raise ProtocolError(f"{len(reply.states)} states are no answer for {keys} keys")
+    return reply
 
 
 def _units(states: Sequence[bytes]) -> float:

@@ -7,14 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from dynamo.core.codec import clock_of, only_tombstones
 from dynamo.core.ids import decode_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
-from dynamo.node.calls import Respond
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.tombstones.watch import Since, Watch
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import (
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    Reply,
     TombstoneAsk,
     TombstoneClock,
     TombstoneCollect,
@@ -23,6 +21,7 @@ from dynamo.rpc.messages import (
     TombstonesKept,
     TombstoneStands,
 )
+from dynamo.rpc.server import Respond
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
@@ -121,9 +120,9 @@ class TombstoneAnswers(Part):
 
         def on_commit(error: StorageError | None) -> None:
             try:
-                reply = answer() if error is None else to_failed(error)
+                reply: Reply | DynamoError = answer() if error is None else error
             except StorageError as failure:
-                reply = to_failed(failure)
+                reply = failure
             respond(reply)
 
         self._trees.barrier(on_commit)

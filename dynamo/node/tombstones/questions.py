@@ -10,9 +10,9 @@ from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.answers import Standing
 from dynamo.node.tombstones.rounds import Round
-from dynamo.rpc.messages import (
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    Reply,
     TombstoneAsk,
     TombstoneCollect,
     TombstonePartitions,

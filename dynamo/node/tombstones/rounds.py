@@ -16,7 +16,7 @@ from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.tombstones.watch import Since
-from dynamo.rpc.messages import TombstoneClock, TombstoneRound
+from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
 
 ROUNDS_PER_WAIT: Final = 10
 """With more rounds per wait, the end of a wait is noticed sooner."""

@@ -31,7 +31,7 @@ from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Heads, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
-from dynamo.rpc.messages import MISSING
+from dynamo.rpc.messages.replicas import MISSING
 
 A, B = Actor(b"actor--a"), Actor(b"actor--b")
 

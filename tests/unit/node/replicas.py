@@ -10,11 +10,11 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.calls import OnReply
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.environment import Environment
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import Reply, Request
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Reply, Request
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 

@@ -15,11 +15,12 @@ from dataclasses import dataclass, field
 
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.ids import NodeId
-from dynamo.node.calls import OnReply
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.rounds import Rounds
 from dynamo.node.tombstones.watch import Since
-from dynamo.rpc.messages import Request, TombstoneClock
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.tombstones import TombstoneClock
 from tests.unit.node.tombstone_cluster import NAMES, PARTITIONS, record
 
 STRAGGLERS_S = 3.0

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from dynamo.rpc.messages import TombstoneCollect, TombstonePartitions
+from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstonePartitions
 from tests.planted import tombstone_bugs as planted
 from tests.planted.bugs import Bug
 from tests.unit.node.tombstone_cluster import DELETED, LIVE, Cluster, Member

@@ -13,7 +13,7 @@ from dynamo.core.ids import Actor, Key, NodeId, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from dynamo.node.calls import OnReply, committed
+from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
@@ -22,7 +22,9 @@ from dynamo.node.tombstones.collector import Tombstones
 from dynamo.node.tombstones.questions import Questions
 from dynamo.node.tombstones.rounds import Rounds
 from dynamo.node.tombstones.watch import Watch
-from dynamo.rpc.messages import Reply, Request, TombstoneCollect
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.messages.tombstones import TombstoneCollect
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
@@ -194,7 +196,7 @@ class Cluster:
         done = before() if before is not None else None
         if isinstance(done, Coroutine):
             done = await done
-        if isinstance(done, DynamoError | tuple):
+        if isinstance(done, DynamoError | Reply):
             on_reply(node, done)  # type: ignore[arg-type]
             return
         try:

@@ -14,7 +14,8 @@ from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.frames import frame
 from dynamo.rpc.handshake import Identity
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.messages import Done, GossipOffer, Reply, Request
+from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.membership import GossipOffer
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Handle, Respond, Server, ServerLimits
 from dynamo.rpc.wire import Listener, ProtocolFactory, TcpWire, Wire

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
+import msgpack
 import pytest
 
 from dynamo.core.ids import NodeId
@@ -11,7 +12,9 @@ from dynamo.rpc.caller import Caller, CallerOwner, PeersLimits
 from dynamo.rpc.frames import Decoder, Encoder, frame, parse_request
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, hello, refuse, welcome
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.messages import Done, Failed, Heartbeat, Held, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,
@@ -185,15 +188,28 @@ async def test_replies_find_their_calls_in_any_order() -> None:
     def note(number: int) -> Callable[[NodeId, object], None]:
         return lambda _node, outcome: got.append((number, outcome))
 
-    for number in (1, 2, 3):
+    for number in (1, 2):
         caller.send(Heartbeat(), 5.0, note(number))
+    caller.send(ReplicaGet(b"k", "", False), 5.0, note(3))
     await tick()
-    failed = Failed(0, "no", "", 0, 0, False)
-    caller.data_received(ENCODER.reply(3, Held(b"x")) + ENCODER.reply(1, failed))
+    caller.data_received(ENCODER.reply(3, Held(b"x")) + reply(1))
     caller.data_received(reply(2))
-    assert got == [(3, Held(b"x")), (1, failed), (2, Done())]
+    assert got == [(3, Held(b"x")), (1, Done()), (2, Done())]
     # One outcome for all replies that arrive together.
     assert owner.seen.events == [("ok", N2), ("ok", N2)]
+    caller.abort()
+
+
+@pytest.mark.parametrize("answer", [[1, 65, [b"x", False]], [1, 99, []]], ids=["other", "unknown"])
+async def test_a_reply_that_does_not_fit_fails_only_its_call(answer) -> None:
+    caller, _, _ = connected()
+    got = []
+    for _ in range(2):
+        caller.send(Heartbeat(), 5.0, lambda _node, outcome: got.append(outcome))
+    await tick()
+    caller.data_received(frame(msgpack.packb(answer)) + reply(2))
+    assert [*map(type, got)] == [PeerLost, Done]
+    assert not got[0].definite
     caller.abort()
 
 

@@ -3,7 +3,8 @@
 import asyncio
 
 from dynamo.errors import PeerUnreachable
-from dynamo.rpc.messages import Done, Heartbeat
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.membership import Heartbeat
 from tests.unit.rpc.harness import N2, PATIENCE_S, Held, Outcomes, connect, peering, serving, until
 
 

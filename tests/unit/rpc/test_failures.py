@@ -19,7 +19,7 @@ from dynamo.errors import (
 )
 from dynamo.rpc.failures import TEXT_CHARS_MAX, FailureCode, to_error, to_failed
 from dynamo.rpc.frames import Encoder, parse_reply
-from dynamo.rpc.messages import Failed
+from dynamo.rpc.messages.base import Failed
 
 
 def across(error: DynamoError) -> DynamoError:

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from dynamo.errors import BadRequest, ProtocolError
 from dynamo.rpc.frames import (
-    LIST_LEN_MAX,
     SENT_MS_MAX,
     Decoder,
     Encoder,
@@ -18,19 +17,9 @@ from dynamo.rpc.frames import (
     parse_reply,
     parse_request,
 )
-from dynamo.rpc.messages import (
-    Done,
-    Failed,
-    GossipDigest,
-    GossipExchange,
-    GossipFacts,
-    Heartbeat,
-    Held,
-    ReplicaGet,
-    ReplicaPut,
-    Reply,
-    Request,
-)
+from dynamo.rpc.messages.base import LIST_LEN_MAX, Done, Failed, Reply, Request
+from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, Heartbeat
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 
 MIB = 2**20
 
@@ -221,8 +210,6 @@ HOSTILE = {
     "time of sending is missing": msgpack.packb([1, 1, 1000, []]),
     "number is a boolean": msgpack.packb([1, True, 1000, 0, []]),
     "number is a list": msgpack.packb([1, [], 1000, 0, []]),
-    "unknown number": msgpack.packb([1, 99, 1000, 0, []]),
-    "a reply": msgpack.packb([1, 64, 1000, 0, []]),
     "fields are missing": msgpack.packb([1, 2, 1000, 0, [b"k"]]),
     "fields are no list": msgpack.packb([1, 2, 1000, 0, b"kst"]),
     "a field of another type": msgpack.packb([1, 2, 1000, 0, ["k", b"s", ""]]),
@@ -252,8 +239,12 @@ def test_a_map_is_refused_before_it_is_built(filler: int) -> None:
 
 
 def test_a_request_is_no_reply() -> None:
-    with pytest.raises(ProtocolError):
-        parse_reply(msgpack.packb([1, 1, []]))
+    assert parse_reply(msgpack.packb([7, 1, []])) == (7, None)
+
+
+@pytest.mark.parametrize("number", [0, 64, 99, -1])
+def test_an_unknown_request_keeps_its_call_id(number: int) -> None:
+    assert parse_request(msgpack.packb([7, number, 1000, 0, [{1: 2}]])) == (7, 1000, 0, None)
 
 
 def test_many_empty_lists_are_stopped_before_they_fill_the_memory() -> None:

@@ -19,7 +19,7 @@ from dynamo.rpc.handshake import (
     refuse,
     welcome,
 )
-from dynamo.rpc.messages import PROTOCOL_VERSION
+from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from tests.unit.rpc.harness import N1, N2, N3, identity
 
 ME = identity(N2)

@@ -13,7 +13,9 @@ from dynamo.core.ids import Address
 from dynamo.errors import PeerError
 from dynamo.rpc.frames import Encoder, frame
 from dynamo.rpc.handshake import hello, welcome
-from dynamo.rpc.messages import Done, Heartbeat, Held, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import Held, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,

@@ -1,87 +1,89 @@
-from typing import get_args, get_type_hints
+from pathlib import Path
 
+import msgpack
+import msgspec
 import pytest
 
 from dynamo.errors import ProtocolError
-from dynamo.rpc.messages import Message, Reply, Request, number_of, unpack
+from dynamo.rpc.frames import Encoder, parse_reply, parse_request
+from dynamo.rpc.messages.base import (
+    LIST_LEN_MAX,
+    REPLIES,
+    REQUESTS,
+    Done,
+    Fence,
+    Request,
+    request,
+)
+from dynamo.rpc.messages.replicas import ReplicaPut
 
-CLASSES: tuple[type[Message], ...] = (*get_args(Request), *get_args(Reply))
-
-GOOD: dict[object, list[object]] = {
-    int: [0, 7, -1, 2**64 - 1],
-    bool: [True, False],
-    str: ["", "n1"],
-    bytes: [b"", b"x"],
-    list[int]: [[], [1, 2]],
-    list[str]: [[], ["n1", ""]],
-    list[bool]: [[], [True, False]],
-    list[bytes]: [[], [b"x", b""]],
-}
-BAD: dict[object, list[object]] = {
-    int: [True, "1", 1.0, None, []],
-    bool: [1, 0, None],
-    str: [b"", None, []],
-    bytes: ["", None, []],
-    list[int]: [None, [True], [1, b""], [[]], b""],
-    list[str]: [None, [b""], ["", 1], ""],
-    list[bool]: [None, [1], b""],
-    list[bytes]: [None, [""], [b"", 1], [[]], b""],
-}
+MESSAGES = {**REQUESTS, **REPLIES}
+_LINES = Path(__file__).with_name("level-1-messages.txt").read_text().splitlines()[1:]
+LEVEL_1 = {int(number): rest for number, *rest in map(str.split, _LINES)}
 
 
-def field_types(cls: type[Message]) -> list[object]:
-    hints = get_type_hints(cls)
-    return [hints[name] for name in cls._fields]
+def parsed(number, fields):
+    if number in REQUESTS:
+        return parse_request(msgpack.packb([1, number, 1000, 0, fields]))[3]
+    return parse_reply(msgpack.packb([1, number, fields]))[1]
 
 
-@pytest.mark.parametrize("cls", CLASSES)
-def test_every_message_survives_its_encoding(cls: type[Message]) -> None:
-    for choice in range(4):
-        values = [GOOD[kind][choice % len(GOOD[kind])] for kind in field_types(cls)]
-        message = cls._make(values)
-        read = unpack(number_of(message), list(message))
-        assert type(read) is cls
-        assert read == message
+def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
+    encoder = Encoder(2**20)
+    for number, (name, names, sample) in LEVEL_1.items():
+        message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
+        assert type(message).__name__ == name
+        assert (",".join(message.__struct_fields__) or "-") == names
+        sent = (
+            encoder.request(1, message, 1, 0) if number in REQUESTS else encoder.reply(1, message)
+        )
+        assert sent.hex().endswith(sample), name
 
 
-@pytest.mark.parametrize("cls", CLASSES)
-def test_a_field_of_another_type_is_refused(cls: type[Message]) -> None:
-    types = field_types(cls)
-    values = [GOOD[kind][0] for kind in types]
-    number = number_of(cls._make(values))
-    for position, kind in enumerate(types):
-        for wrong in BAD[kind]:
-            fields = [*values[:position], wrong, *values[position + 1 :]]
-            with pytest.raises(ProtocolError):
-                unpack(number, fields)
+def test_a_later_request_declares_its_level():
+    assert {number for number, cls in REQUESTS.items() if cls.level == 1} <= LEVEL_1.keys()
 
 
-@pytest.mark.parametrize("cls", CLASSES)
-def test_a_wrong_number_of_fields_is_refused(cls: type[Message]) -> None:
-    values = [GOOD[kind][0] for kind in field_types(cls)]
-    number = number_of(cls._make(values))
-    wrong: list[object] = [[*values, 0], values[:-1] if values else [0], None, b"", {}]
-    for fields in wrong:
-        with pytest.raises(ProtocolError):
-            unpack(number, fields)
+def test_a_field_of_another_type_is_refused():
+    others = [7, True, "x", b"x", 1.5, None, [[]], {}]
+    for number, (_, _, sample) in LEVEL_1.items():
+        fields = msgpack.unpackb(bytes.fromhex(sample))
+        for position, field in enumerate(fields):
+            for wrong in others:
+                if type(wrong) is not type(field) or wrong == [[]]:
+                    with pytest.raises(ProtocolError):
+                        parsed(number, [*fields[:position], wrong, *fields[position + 1 :]])
 
 
-@pytest.mark.parametrize("number", [0, 99, -1, 2**64 - 1, True, None, "1", [], {}, 1.0])
-def test_an_unknown_number_is_refused(number: object) -> None:
-    with pytest.raises(ProtocolError):
-        unpack(number, [])
+def test_every_list_has_a_limit():
+    for cls in MESSAGES.values():
+        for field in msgspec.inspect.type_info(cls).fields:
+            if isinstance(field.type, msgspec.inspect.ListType):
+                assert field.type.max_length <= LIST_LEN_MAX, (cls, field.name)
 
 
-def test_error_messages_stay_short() -> None:
-    large = [b"x" * 1000] * 1000
-    for number, fields in ((1, large), (large, []), (b"x" * 10_000, []), (2, ["x" * 10_000] * 3)):
-        with pytest.raises(ProtocolError) as error:
-            unpack(number, fields)
-        assert len(str(error.value)) < 100
+def test_an_unknown_field_is_skipped_and_a_missing_one_gets_its_default():
+    assert parsed(2, [b"k", b"s", "", 3, {"later": 1}]) == ReplicaPut(b"k", b"s", "", 3)
+    assert parsed(2, [b"k", b"s", ""]) == ReplicaPut(b"k", b"s", "", 0)
 
 
-def test_message_numbers_are_unique() -> None:
-    numbers = [
-        number_of(cls._make([GOOD[kind][0] for kind in field_types(cls)])) for cls in CLASSES
-    ]
-    assert len(set(numbers)) == len(CLASSES)
+def test_a_request_has_the_fields_that_its_fence_reads():
+    needed = {Fence.KEY: "key", Fence.KEYS: "keys", Fence.PARTITION: "partition"}
+    for cls in REQUESTS.values():
+        assert cls.fence not in needed or needed[cls.fence] in cls.__struct_fields__
+
+
+def test_an_epoch_cannot_be_declared_without_a_fence():
+    class Careless(Request[Done]):
+        epoch: int
+
+    with pytest.raises(TypeError, match="fence"):
+        request(63, fence=Fence.NONE, is_write=False)(Careless)
+
+
+def test_a_number_cannot_be_declared_twice():
+    class Second(Request[Done]):
+        pass
+
+    with pytest.raises(TypeError, match="ReplicaPut"):
+        request(2, fence=Fence.NONE, is_write=False)(Second)

@@ -21,16 +21,9 @@ from dynamo.errors import (
 )
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN
-from dynamo.rpc.messages import (
-    PROTOCOL_VERSION,
-    Done,
-    Failed,
-    Heartbeat,
-    Held,
-    ReplicaGet,
-    ReplicaPut,
-    Request,
-)
+from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Request
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, ServerLimits
 from dynamo.rpc.wire import ProtocolFactory, TcpWire
@@ -112,28 +105,28 @@ async def test_many_calls_share_one_connection_and_few_writes() -> None:
         held.responds.reverse()
         held.answer_all()
         await until(lambda: len(outcomes) == 500)
-        assert set(outcomes.all) == {Done()}
+        assert set(outcomes.kinds) == {Done}
         assert server.connections == 1
 
 
-async def test_a_failed_reply_is_a_reply() -> None:
-    failed = Failed(1, "no", "", 0, 0, True)
+async def test_a_failed_call_raises_the_error_of_the_peer() -> None:
+    failed = BadRequest("no")
     async with (
         serving(lambda _n, _m, _d, respond: respond(failed)) as (_, wire),
         peering({N2: wire.address}) as peers,
     ):
-        assert await peers.call(N2, Heartbeat(), 5.0) == failed
+        with pytest.raises(BadRequest, match="no"):
+            await peers.call(N2, Heartbeat(), 5.0)
 
 
 async def test_a_large_value_arrives_whole() -> None:
     value = random.Random(1).randbytes(20 * 2**20)
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
-        assert isinstance(message, ReplicaPut)
-        respond(Held(message.state))
+        respond(Held(message.key))
 
     async with serving(handle) as (_, wire), peering({N2: wire.address}) as peers:
-        assert await peers.call(N2, ReplicaPut(b"k", value, ""), 10.0) == Held(value)
+        assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == Held(value)
 
 
 async def test_send_without_a_connection_fails_soon() -> None:
@@ -582,7 +575,7 @@ async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
         await connect(peers, N2)
         outcomes = Outcomes()
         for _ in range(300):
-            peers.send(N2, Heartbeat(), 600.0, outcomes)
+            peers.send(N2, ReplicaGet(b"k", "", False), 600.0, outcomes)
         await until(lambda: len(outcomes) == 300)
         assert set(outcomes.kinds) == {Held}
 

@@ -12,17 +12,9 @@ from dynamo.rpc.failures import FailureCode
 from dynamo.rpc.frames import SENT_MS_MAX, Decoder, Encoder, frame, parse_reply
 from dynamo.rpc.handshake import Identity, check_answer, hello, refuse, welcome
 from dynamo.rpc.instances import Instances
-from dynamo.rpc.messages import (
-    PROTOCOL_VERSION,
-    Done,
-    Failed,
-    Heartbeat,
-    Held,
-    ReplicaGet,
-    ReplicaPut,
-    Reply,
-    Request,
-)
+from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Failed, Reply, Request
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Handle, Respond, Server, ServerLimits
 from dynamo.rpc.wire import Listener, ProtocolFactory
 from tests.unit.rpc import harness

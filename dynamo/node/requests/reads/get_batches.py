@@ -11,7 +11,8 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerLost
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.reads.latencies import Latencies
-from dynamo.rpc.messages import KEYS_MAX, CopiesHeld, Failed, ReplicaGets, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGets
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,7 @@ class Reader(Protocol):
     def skipped(self, node: NodeId) -> None:
         """The node has to be asked for this key alone."""
 
-    def failed(self, node: NodeId, reply: Failed | DynamoError) -> None:
+    def failed(self, node: NodeId, reply: DynamoError) -> None:
         """The node refused, or did not answer."""
 
     def hedge(self) -> None:
@@ -79,13 +80,13 @@ class _Batch:
         if not is_answer(reply, len(self.keys)):
             # A peer that refuses quickly is not a quick one.
             self._latencies.answered(node, self._env.replica_timeout_s, was_overdue=was_overdue)
-            if not isinstance(reply, Failed | DynamoError):
+            if not isinstance(reply, DynamoError):
                 reply = PeerLost("the answer to a batch of reads makes no sense")
             for reader in self.readers:
                 reader.failed(node, reply)
             return
         self._latencies.answered(node, came_s - self._sent_s, was_overdue=was_overdue)
-        data, skipped = reply
+        data, skipped = reply.data, reply.skipped
         for position, reader in enumerate(self.readers):
             try:
                 if position in skipped:

@@ -26,7 +26,7 @@ from dynamo.node.requests.reads.late_checks import LateChecks
 from dynamo.node.requests.reads.latencies import Choice, Latencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Replies, untraced_account
-from dynamo.rpc.messages import Failed, Held
+from dynamo.rpc.messages.replicas import Held
 
 
 class Hedging:
@@ -144,7 +144,7 @@ class HedgedRead:
         """The node has to be asked for this key alone."""
         self._ask_all(needs_object=False).ask(node)
 
-    def failed(self, node: NodeId, reply: Failed | DynamoError) -> None:
+    def failed(self, node: NodeId, reply: DynamoError) -> None:
         """The node refused, or did not answer."""
         self._ask_all(needs_object=node == self._choice.source).on_reply(node, reply)
 

@@ -21,7 +21,8 @@ from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.reads.get_batches import is_answer
 from dynamo.node.requests.reads.latencies import Latencies
 from dynamo.node.requests.reads.read import Read
-from dynamo.rpc.messages import ANY_EPOCH, KEYS_MAX, ReplicaGets, Reply
+from dynamo.rpc.messages.base import ANY_EPOCH, Reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaGets
 
 DELAY_S = 0.02
 """How long a check waits for others at most."""
@@ -71,7 +72,7 @@ class LateChecks:
             self._latencies.answered(node, self._env.replica_timeout_s)
             return
         self._latencies.answered(node, self._env.stopwatch_s() - sent_s)
-        clocks, skipped = reply
+        clocks, skipped = reply.data, reply.skipped
         for position, (key, (clock, n)) in enumerate(expected.items()):
             if (clocks[position] != clock or position in skipped) and key not in self._repairing:
                 self._repair(key, n)

@@ -16,6 +16,7 @@ difference to repair.
 import asyncio
 import logging
 from collections.abc import Mapping
+from typing import Any
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
@@ -35,12 +36,13 @@ from dynamo.errors import (
     PlacementPassed,
     QuorumError,
 )
-from dynamo.node.calls import OnReply, is_passed
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.reads.read_repair import repair_primaries
 from dynamo.node.requests.reads.replies import Copies
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
-from dynamo.rpc.messages import MISSING, Held, ReplicaGet, Reply
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet
 
 log = logging.getLogger(__name__)
 
@@ -165,7 +167,7 @@ class Read:
         """Send a node its request."""
         self._send(node, self.on_reply, whole=node in self._object_from)
 
-    def _send(self, node: NodeId, on_reply: OnReply, *, whole: bool) -> None:
+    def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
         request = ReplicaGet(self._key, stands_in_for, not whole, self._route.epoch)
         self._env.send(node, request, self._env.replica_timeout_s, on_reply)
@@ -200,7 +202,7 @@ class Read:
     def _record(self, node: NodeId, reply: Reply | DynamoError, *, whole: bool) -> bytes | None:
         """Record what `node` holds. Returns its clock, or None if it failed."""
         if type(reply) is not Held:
-            if is_passed(reply):
+            if type(reply) is PlacementPassed:
                 self._begin_anew()
             return None
         if reply.data == MISSING and node in self._route.preference.newcomers:

@@ -9,7 +9,8 @@ from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Notes
-from dynamo.rpc.messages import MISSING, ReplicaPut, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import MISSING, ReplicaPut
 
 
 def repair_primaries(

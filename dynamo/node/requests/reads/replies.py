@@ -3,7 +3,7 @@
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import EMPTY, Clock, Siblings
-from dynamo.rpc.messages import MISSING
+from dynamo.rpc.messages.replicas import MISSING
 
 
 class Copies:

@@ -11,7 +11,7 @@ from dynamo.core.receipts import Account
 from dynamo.core.siblings import Context
 from dynamo.errors import ProtocolError
 from dynamo.node.requests.tracing import Trace
-from dynamo.rpc.messages import ForwardPut
+from dynamo.rpc.messages.replicas import ForwardPut
 
 
 @dataclass(slots=True)

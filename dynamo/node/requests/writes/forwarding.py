@@ -26,8 +26,7 @@ from dynamo.errors import (
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.node.stats import Counters
-from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages import Failed, PutDone
+from dynamo.rpc.messages.replicas import PutDone
 
 
 class Written(NamedTuple):
@@ -115,9 +114,8 @@ class Forwarding:
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
         put.account = lambda: Account(coordinator=node, forwarded_by=self._me)
-        trace = put.trace
-        if trace is not None:
-            trace.forwarded(node, self._me)
+        if put.trace is not None:
+            put.trace.forwarded(node, self._me)
         try:
             reply = await self._epochs.call(node, put.message(epoch), remaining_s)
         except PlacementAhead:
@@ -130,18 +128,18 @@ class Forwarding:
             raise OutcomeUnknown(
                 f"the connection to {node}, which coordinated the write, was lost"
             ) from error
-        if trace is not None and isinstance(reply, PutDone | Failed):
-            trace.receipt_came(node, self._me, reply.receipt, self._stopwatch_s() - sent_s)
-        if isinstance(reply, PutDone):
-            return await self._written(node, put, reply)
-        if not isinstance(reply, Failed):
-            raise OutcomeUnknown(f"{node} answered a write with {type(reply).__name__}")
-        failure = to_error(reply)
-        if isinstance(failure, NotReady):
-            return None
-        # The trace already has the receipt, checked. The unchecked one must not reach the client.
-        failure.receipt = ""
-        raise failure
+        except DynamoError as error:
+            self._note_receipt(put, node, error.receipt, sent_s)
+            if isinstance(error, NotReady):
+                return None
+            error.receipt = ""  # the trace has it, checked; this one must not reach the client
+            raise
+        self._note_receipt(put, node, reply.receipt, sent_s)
+        return await self._written(node, put, reply)
+
+    def _note_receipt(self, put: ClientWrite, node: NodeId, receipt: str, sent_s: float) -> None:
+        if put.trace is not None:
+            put.trace.receipt_came(node, self._me, receipt, self._stopwatch_s() - sent_s)
 
     async def _written(self, node: NodeId, put: ClientWrite, reply: PutDone) -> Written:
         acks = min(max(reply.acks, 0), N_MAX)

@@ -37,7 +37,8 @@ from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock, Context, Heads, Siblings, join_contexts
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send
-from dynamo.rpc.messages import Held, ReplicaGet, Reply
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import Held, ReplicaGet
 
 
 class WholeContexts:

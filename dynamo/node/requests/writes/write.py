@@ -20,6 +20,7 @@ before anything is sent. If there is none and the other nodes are too few, the w
 
 import asyncio
 from collections.abc import Callable
+from copy import copy
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
@@ -31,16 +32,17 @@ from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
     DynamoError,
+    Overloaded,
+    PlacementAhead,
     PlacementPassed,
     QuorumError,
     RequestError,
     StorageError,
 )
-from dynamo.node.calls import is_ahead, is_overloaded, is_passed
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
-from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages import Done, Failed, ReplicaPut, Reply
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import ReplicaPut
 
 CheckRoom = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
@@ -165,7 +167,7 @@ class Write:
         request = ReplicaPut(self._key, self._state, stands_in_for, self._epoch)
         self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
 
-    def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
+    def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
         stands_in_for = self._waiting[node]
         tally = self._tally
@@ -175,17 +177,15 @@ class Write:
         if self._is_passed:
             return
         self._replies[node] = reply, self._env.stopwatch_s()
-        if type(reply) is Done:
+        if not isinstance(reply, DynamoError):
             tally.stored(primary=stands_in_for is None, place=place)
-        elif is_passed(reply):
+        elif type(reply) is PlacementPassed:
             self._begin_anew(node)
             return
         else:
-            if not (isinstance(reply, Failed | DynamoError) and reply.definite):
-                self._is_definite = False
-            error = to_error(reply) if isinstance(reply, Failed) else reply
-            if isinstance(error, BadRequest):
-                self._bad_request = error  # a stand-in would refuse it too
+            self._is_definite &= reply.definite
+            if isinstance(reply, BadRequest):  # a stand-in would refuse it too
+                self._bad_request = copy(reply)  # other writes of a batch may share it
             else:
                 self._cover_failure(place, node, reply)
             tally.failed(primary=stands_in_for is None, place=place)
@@ -217,11 +217,13 @@ class Write:
         what, needed, got = tally.shortfall()
         return QuorumError(what, needed=needed, got=got, definite=definite, acks=tally.acks)
 
-    def _cover_failure(self, primary: NodeId, failed: NodeId, reply: Reply | DynamoError) -> None:
+    def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
         if self._env.loop.time() > self._replaces_until_s:
             return
-        replaced = not (is_overloaded(reply) or is_ahead(reply)) and self._ask_stand_in(primary)
+        replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
+            primary
+        )
         if not replaced and failed != self._env.me:
             self._keep_hint(primary)
 
@@ -274,5 +276,5 @@ def too_few_nodes(tally: WriteTally) -> QuorumError:
     return QuorumError(what, needed=needed, got=got, definite=True)
 
 
-def _ignore(_node: NodeId, _reply: Reply | DynamoError) -> None:
+def _ignore(_node: NodeId, _reply: Done | DynamoError) -> None:
     """What was sent counts towards no quorum."""

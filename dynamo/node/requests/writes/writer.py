@@ -32,7 +32,7 @@ from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import Write, too_few_nodes
-from dynamo.rpc.messages import PutDone
+from dynamo.rpc.messages.replicas import PutDone
 
 
 class Writer:

@@ -17,7 +17,7 @@ from dynamo.node.coverage.listing import LOOK_AHEAD, Listing
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import ListKeys
+from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore

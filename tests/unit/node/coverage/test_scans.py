@@ -25,8 +25,7 @@ from dynamo.errors import (
 from dynamo.node.coverage import replica_scans, scans
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import Done, KeysPage, ListKeys
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.hints.hint_format import hint_place
 from tests.unit.core.cluster.rings import moving, ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, N5
@@ -232,7 +231,6 @@ async def test_a_scan_has_a_deadline():
         KeysPage([], [PREFIX + b"k" * 9000], b""),
         KeysPage([key(b"%d" % number) for number in range(501)], [], b""),
         KeysPage([], [], b"\x00"),
-        Done(),
     ],
 )
 @pytest.mark.parametrize("reachable", [NODES, (N1, N4, N5)])
@@ -325,7 +323,7 @@ async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
 async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 3)
     copies = dict.fromkeys(NODES, dict.fromkeys(NAMES, True))
-    others = Others(copies, {N1: 1, N2: 1}, to_failed(PlacementPassed("moved")))
+    others = Others(copies, {N1: 1, N2: 1}, PlacementPassed("moved"))
     of_all = coverage(others)
     scan = Scan(0, of_all)
 
@@ -368,7 +366,7 @@ async def test_a_scan_pauses_while_its_node_lacks_the_placement_that_replicas_de
 
     def refuse(node, request, timeout_s, on_reply):
         asked.append(node)
-        asyncio.get_running_loop().call_soon(on_reply, node, to_failed(PlacementPassed("passed")))
+        asyncio.get_running_loop().call_soon(on_reply, node, PlacementPassed("passed"))
 
     of_all.send = refuse
     began_s = time.monotonic()

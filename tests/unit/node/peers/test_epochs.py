@@ -7,15 +7,15 @@ from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.cluster.placement import Seat, first
 from dynamo.errors import PeerLost, PlacementAhead, PlacementPassed
-from dynamo.node.calls import is_ahead
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers import epochs
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import Done, LearnPlacement, PlacementHeld, ReadPlacement, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.placement import LearnPlacement, PlacementHeld, ReadPlacement
+from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.asking import ask
 from tests.unit.node.replicas import N1, N2, N3, Replicas
 
-AHEAD, PASSED = to_failed(PlacementAhead("")), to_failed(PlacementPassed(""))
+AHEAD, PASSED = PlacementAhead(""), PlacementPassed("")
 NOW, NEXT = (replace(first({N1: Seat()}, [(N1,)]), epoch=epoch).to_fact() for epoch in (5, 6))
 REQUEST = ReplicaPut(b"key", b"", "", 5)
 
@@ -57,7 +57,7 @@ async def test_the_placement_is_asked_for_until_it_has_arrived():
 async def test_few_requests_wait_for_a_node_to_learn(monkeypatch):
     monkeypatch.setattr(epochs, "BEHIND_REQUESTS_MAX", 2)
     sender = Sender().ask(N2, AHEAD).ask(N2, AHEAD).ask(N2, AHEAD)
-    assert [*map(is_ahead, sender.replies)] == [True]
+    assert [*map(type, sender.replies)] == [PlacementAhead]
     sender.answer(N2, Done())
     assert [request for _, request, _ in sender.asked] == [REQUEST] * 2
 
@@ -66,6 +66,6 @@ async def test_only_the_last_lesson_of_a_peer_waits_for_the_disk():
     node, replies = Sender().epochs, []
     for _ in range(3):
         ask(node, LearnPlacement(encode_fact(NEXT)), replies.append)
-    assert [*map(is_ahead, replies)] == [True, True]
+    assert [*map(type, replies)] == [PlacementAhead] * 2
     node.stored(NEXT)
     assert replies[2:] == [Done()]

@@ -13,8 +13,8 @@ from dynamo.errors import BadRequest, Overloaded, PeerLost
 from dynamo.node.part import Asked
 from dynamo.node.peers import large_states as module
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, READS_MAX, Transfer
-from dynamo.rpc.messages import (
-    Done,
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import (
     Held,
     HeldLarge,
     HeldPart,

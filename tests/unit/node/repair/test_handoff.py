@@ -15,14 +15,14 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, WAITERS_MAX, Handoff
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import Done, Failed, Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
 
-OVERLOADED = to_failed(Overloaded("too much to do"))
+OVERLOADED = Overloaded("too much to do")
 
 
 class Holder:
@@ -75,7 +75,7 @@ class Holder:
         for _ in range(50):
             await asyncio.sleep(0)
 
-    def answer_all(self, reply: Done | Failed | DynamoError) -> None:
+    def answer_all(self, reply: Done | DynamoError) -> None:
         for node in self.replicas.names():
             self.replicas.answer(node, reply)
 
@@ -149,7 +149,7 @@ async def test_a_hint_that_changed_meanwhile_stays() -> None:
 
 @pytest.mark.parametrize("reply", [PeerLost("gone"), OVERLOADED, Overloaded("full")])
 async def test_nothing_more_is_sent_to_a_lost_or_overloaded_target(
-    reply: Failed | DynamoError,
+    reply: DynamoError,
 ) -> None:
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES)
@@ -171,7 +171,7 @@ async def test_a_refused_hint_does_not_block_others() -> None:
         await holder.keep(N2, b"1", b"2", b"3")
         start(holder)
         await holder.sent(3)
-        holder.replicas.answer(N2, to_failed(BadRequest("no")))
+        holder.replicas.answer(N2, BadRequest("no"))
         holder.answer_all(Done())
         assert await holder.held() == {N2: 1}
         assert holder.store.get(N2, key(b"1")) is not None
@@ -183,8 +183,8 @@ async def test_a_refused_hint_is_dropped_if_its_target_has_the_write():
         await holder.keep(N2, b"1", b"2")
         start(holder)
         await holder.sent(2)
-        holder.replicas.answer(N2, to_failed(BadRequest("no")))
-        holder.replicas.answer(N2, to_failed(BadRequest("no")))
+        holder.replicas.answer(N2, BadRequest("no"))
+        holder.replicas.answer(N2, BadRequest("no"))
         await holder.quiet()
         asked = [holder.replicas.asked[at][1] for at in (0, 1)]
         assert asked == [ReplicaGet(key(name), "", True) for name in (b"1", b"2")]

@@ -14,8 +14,8 @@ from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge,
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import Done, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hint_format import HintCounts
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -89,7 +89,7 @@ class Keeper:
         elif isinstance(request, ReplicaGet):
             respond(self.replicas[node].get(request))
         elif request.key in self.refused:
-            respond(to_failed(BadRequest("no")))
+            respond(BadRequest("no"))
         else:
             self.replicas[node].put(request, respond)
 

@@ -13,8 +13,15 @@ from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages import KEYS_MAX, Done, PutsFailed, ReplicaGets, ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import (
+    KEYS_MAX,
+    CopiesHeld,
+    PutsFailed,
+    ReplicaGets,
+    ReplicaPut,
+    ReplicaPuts,
+)
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask
@@ -53,9 +60,9 @@ async def test_a_write_that_fails_does_not_affect_the_others():
     replicas, replies = await sent((A, STATE, 1), (B, b"bad", 1), (C, STATE, 1))
     replicas.answer(N2, await stored(answers, replicas.request_to(N2)))
     assert replies[::2] == [Done(), Done()]
-    assert isinstance(to_error(replies[1]), CodecError)
+    assert isinstance(replies[1], CodecError)
     held = answers.get(ReplicaGets([A, B, C], [True] * 3, 1))
-    assert held == ([clock_of(STATE), b"", clock_of(STATE)], [])
+    assert held == CopiesHeld([clock_of(STATE), b"", clock_of(STATE)], [])
 
 
 async def test_a_node_that_leaves_refuses_a_batch_of_writes():
@@ -81,7 +88,7 @@ async def test_writes_whose_time_is_up_are_not_sent():
 async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
     answers = answering()
     await stored(answers, ReplicaPuts([A, B], [STATE] * 2, 1))
-    assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == ([STATE, b"", b""], [1])
+    assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == CopiesHeld([STATE, b"", b""], [1])
 
 
 @pytest.mark.parametrize("reply", [PutsFailed([2], [0], [""], [True]), PutsFailed([0], [], [], [])])

@@ -5,6 +5,7 @@ from itertools import product
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.core.cluster.ring import Ring, Slot
 from dynamo.core.codec import clock_of, encode_siblings
@@ -14,7 +15,7 @@ from dynamo.errors import PeerLost
 from dynamo.node.requests.reads.hedged_read import Hedging
 from dynamo.node.requests.reads.latencies import SAMPLES, Latencies
 from dynamo.node.requests.reads.read import Read
-from dynamo.rpc.messages import MISSING, CopiesHeld, Held, ReplicaGets
+from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, Held, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
 ROUTE = route(())
@@ -42,7 +43,7 @@ async def outcome(replicas, read, held):
         request, reply = replicas.request_to(node), held[node]
         if isinstance(reply, Held):
             if request.version_only in (True, [True]):
-                reply = reply._replace(data=clock_of(reply.data))
+                reply = replace(reply, data=clock_of(reply.data))
             if isinstance(request, ReplicaGets):
                 reply = CopiesHeld([reply.data], [0] * reply.may_lack)
         replicas.answer(node, reply)

@@ -13,7 +13,8 @@ from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, PeerLost
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import MISSING, Done, Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))

@@ -10,12 +10,12 @@ from dynamo.core.siblings import EMPTY
 from dynamo.errors import PlacementAhead, PlacementPassed
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.writes.write import Write
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import MISSING, Done, Held, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
 MOVING = route((), new=(N1, N2, N4))
-PASSED = to_failed(PlacementPassed("passed"))
+PASSED = PlacementPassed("passed")
 STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
 
 

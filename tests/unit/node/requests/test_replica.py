@@ -4,6 +4,7 @@ import asyncio
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.core.codec import decode_value, encode_siblings, encode_value
 from dynamo.core.quorum import Conflicts
@@ -12,7 +13,9 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError, Corrupted, StorageError
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.rpc.messages import Done, KeysPage, ListKeys, ReplicaGet, ReplicaPut, Reply
+from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
 from dynamo.storage.engine import Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -38,16 +41,16 @@ async def store(holder: Replica, request: ReplicaPut) -> None:
 @pytest.mark.parametrize("partition", [-1, 8, 70_000])
 async def test_partitions_that_do_not_exist_are_not_listed(partition: int) -> None:
     with pytest.raises(BadRequest):
-        replica().list_keys(LISTED._replace(partition=partition))
+        replica().list_keys(replace(LISTED, partition=partition))
 
 
 @pytest.mark.parametrize(
     "request_",
     [
-        LISTED._replace(limit=0),
-        LISTED._replace(limit=1001),
-        LISTED._replace(policy=7),
-        LISTED._replace(stands_in_for="No Node"),
+        replace(LISTED, limit=0),
+        replace(LISTED, limit=1001),
+        replace(LISTED, policy=7),
+        replace(LISTED, stands_in_for="No Node"),
     ],
 )
 async def test_invalid_list_requests_are_refused(request_: ListKeys) -> None:
@@ -68,11 +71,11 @@ async def test_a_page_has_live_and_deleted_keys(stands_in_for: str, *, buckets_o
     }
     for name, held in states.items():
         await store(holder, ReplicaPut(name, encode_siblings(held), stands_in_for))
-    request = LISTED._replace(stands_in_for=stands_in_for, buckets_only=buckets_only)
+    request = replace(LISTED, stands_in_for=stands_in_for, buckets_only=buckets_only)
     rest = [key(b"2")] if buckets_only and not stands_in_for else [key(b"2"), key(b"3")]
     page = holder.list_keys(request)
     assert (page.keys, page.dead) == (rest, [key(b"1")])
-    newest = holder.list_keys(request._replace(policy=Conflicts.LATEST))
+    newest = holder.list_keys(replace(request, policy=Conflicts.LATEST))
     assert (newest.keys, newest.dead) == ([key(b"2"), key(b"3")], [key(b"1"), key(b"2")])
 
 
@@ -98,7 +101,7 @@ async def test_a_key_whose_record_cannot_be_read_is_live_and_dead(
     names = [key(b"k", b"%d" % number) for number in range(6)]
     damaged = [names[number] for number in (0, 2, 3, 5)]
     holder = await with_damaged_records(names, damaged)
-    request = LISTED._replace(limit=limit, buckets_only=buckets_only)
+    request = replace(LISTED, limit=limit, buckets_only=buckets_only)
     if met_before:
         for name in damaged:
             with pytest.raises(Corrupted):
@@ -112,7 +115,7 @@ async def test_a_key_whose_record_cannot_be_read_is_live_and_dead(
         dead += page.dead
         if not page.last:
             break
-        request = request._replace(after=page.last)
+        request = replace(request, after=page.last)
     assert (found, dead) == (names, damaged)
 
 
@@ -123,7 +126,7 @@ async def test_a_replica_with_damaged_records_of_unknown_keys_lists_none(
     names = [key(b"k" * 600), key(b"x")]
     holder = await with_damaged_records(names, names[:1])
     with pytest.raises(Corrupted):
-        holder.list_keys(LISTED._replace(buckets_only=buckets_only))
+        holder.list_keys(replace(LISTED, buckets_only=buckets_only))
     await store(holder, ReplicaPut(names[0], state(A, b"x"), ""))
     listed = holder.list_keys(LISTED)
     assert sorted(listed.keys) == sorted(names)
@@ -140,15 +143,15 @@ async def test_hints_are_listed_in_pages_of_their_partition() -> None:
     for name in names:
         await store(holder, ReplicaPut(name, state(A, b"x"), "n2"))
     found: list[bytes] = []
-    page = holder.list_keys(LISTED._replace(partition=1, limit=7, stands_in_for="n2"))
+    page = holder.list_keys(replace(LISTED, partition=1, limit=7, stands_in_for="n2"))
     while page.last:
         assert len(page.keys) <= 7
         found += page.keys
         page = holder.list_keys(
-            LISTED._replace(partition=1, limit=7, stands_in_for="n2", after=page.last)
+            replace(LISTED, partition=1, limit=7, stands_in_for="n2", after=page.last)
         )
     assert found + page.keys == [name for name in names if name[-1] % 2]
-    assert holder.list_keys(LISTED._replace(stands_in_for="n3")) == KeysPage([], [], b"")
+    assert holder.list_keys(replace(LISTED, stands_in_for="n3")) == KeysPage([], [], b"")
 
 
 @pytest.mark.parametrize("modified_at_ms", [-1, 2**53 + 1])

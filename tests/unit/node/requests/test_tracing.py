@@ -15,8 +15,8 @@ from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, St
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.write import Write
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import MISSING, Done, Held
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import MISSING, Held
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
@@ -154,7 +154,7 @@ async def test_a_write_tells_who_stood_in_and_for_whom_a_hint_was_kept() -> None
     write = traced.write(stand_ins=(N4,), w=3)
     write.on_reply(N1, Done())
     traced.replicas.answer(N2, PeerUnreachable("no connection to n2"))
-    traced.replicas.answer(N3, to_failed(Overloaded("too much to do")))
+    traced.replicas.answer(N3, Overloaded("too much to do"))
     traced.replicas.answer(N4, Done())
     with quorum_error("W", got=1, needed=3) as caught:
         await write.done

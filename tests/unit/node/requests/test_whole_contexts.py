@@ -13,7 +13,7 @@ from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY, WHOLE_CONTEXT_ACTORS_MAX, Context, Heads, Siblings
 from dynamo.errors import PeerLost
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.rpc.messages import Held
+from dynamo.rpc.messages.replicas import Held
 from tests.unit.core.model_causality import NOTHING_SHOWN, Event, Message, Replica, Shown, World
 
 KEY = b"k"

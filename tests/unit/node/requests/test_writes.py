@@ -19,15 +19,15 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.requests.writes.write import CheckRoom, Write
-from dynamo.rpc.failures import to_failed
-from dynamo.rpc.messages import Done, Failed, ReplicaPut
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
 ME = NodeId("me")
 """The coordinator; in a cluster it is usually one of the others."""
 
-OVERLOADED = to_failed(Overloaded("too much to do"))
+OVERLOADED = Overloaded("too much to do")
 
 
 def _write(
@@ -199,12 +199,12 @@ async def test_coordinator_keeps_no_hint_for_itself_nor_where_its_own_disk_faile
     replicas = Replicas()
     write = _write(replicas, me=N1)
     write.start(b"state", stored_by=N1)
-    write.on_reply(N1, to_failed(CommitFailed("no room")))
+    write.on_reply(N1, CommitFailed("no room"))
     assert replicas.names() == [N2, N3]
     stands_in = _write(replicas, (Slot(N1), Slot(N4, N2), Slot(N3)), me=N4)
     replicas.asked.clear()
     stands_in.start(b"state", stored_by=None)
-    replicas.answer(N4, to_failed(CommitFailed("no room")))
+    replicas.answer(N4, CommitFailed("no room"))
     assert replicas.names() == [N1, N3]
 
 
@@ -251,7 +251,7 @@ async def test_a_stand_in_without_room_is_replaced():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(N5,))
     write.start(b"state", stored_by=None)
-    replicas.answer(N4, to_failed(HintsFull("no room")))
+    replicas.answer(N4, HintsFull("no room"))
     assert replicas.request_to(N5) == hint_for(N3)
 
 
@@ -259,7 +259,7 @@ async def test_a_write_without_room_anywhere_is_definitely_not_stored():
     replicas = Replicas()
     write = _write(replicas, (Slot(N4, N1),), check_room=full, w=1)
     write.start(b"state", stored_by=None)
-    replicas.answer(N4, to_failed(HintsFull("no room")))
+    replicas.answer(N4, HintsFull("no room"))
     with pytest.raises(QuorumError) as caught:
         await write.done
     assert caught.value.definite
@@ -272,7 +272,7 @@ async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(othe
     slots = (Slot(N3, N1), Slot(N4, N2))
     write = _write(replicas, slots, stand_ins=(N5,), check_room=full)
     write.start(b"state", stored_by=None)
-    replicas.answer(N3, to_failed(BadRequest("too many siblings")))
+    replicas.answer(N3, BadRequest("too many siblings"))
     assert replicas.names() == [N4]
     assert not write.done.done()
     is_wrong = isinstance(others, BadRequest)
@@ -286,7 +286,7 @@ async def test_a_bad_request_gets_no_stand_in_and_is_definite_if_all_refuse(othe
 
 @pytest.mark.parametrize("reply", [OVERLOADED, Overloaded("the connection is full")])
 async def test_an_overloaded_primary_is_not_replaced_but_gets_a_hint(
-    reply: Failed | DynamoError,
+    reply: DynamoError,
 ) -> None:
     replicas = Replicas()
     write = _write(replicas, stand_ins=(N4, N5), w=2)

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, DynamoError, ProtocolError
-from dynamo.node.calls import OnReply, Respond
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
@@ -22,21 +22,13 @@ from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.sync.pulling import Pulling
-from dynamo.rpc.failures import to_failed
+from dynamo.rpc.caller import OnReply
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
-from dynamo.rpc.messages import (
-    Held,
-    KeysPage,
-    ListTreeKeys,
-    ReadTrees,
-    ReplicaGet,
-    ReplicaPut,
-    Reply,
-    Request,
-    StatesHeld,
-    TreeDigests,
-    TreeKeys,
-)
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.messages.coverage import KeysPage
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, StatesHeld, TreeDigests, TreeKeys
+from dynamo.rpc.server import Respond
 from dynamo.storage.engine import Operation, Put, Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -139,7 +131,7 @@ class Node:
         try:
             self.peer.answer(request, respond)
         except DynamoError as error:
-            respond(to_failed(error))
+            respond(error)
 
     def answer(self, request: Request, respond: Respond) -> None:
         parts = self.answers, self.pulling, self.replica
@@ -371,7 +363,7 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
 
         def answer(self, request: Request, respond: Respond) -> None:
             assert isinstance(request, ReadTrees)
-            respond(other.answers.read(request)._replace(absent=absent))
+            respond(replace(other.answers.read(request), absent=absent))
 
     node.peer = Padded(TreeDigests([], b"", []), TreeKeys([], [], b""))
     view = ClusterView(N1, PARTITIONS, PropertyBook({}, {}))

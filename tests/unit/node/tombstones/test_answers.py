@@ -8,13 +8,11 @@ import pytest
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, CodecError
+from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, Standing, digest_of
-from dynamo.rpc.messages import (
-    Failed,
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    Reply,
-    Request,
     TombstoneAsk,
     TombstoneCollect,
     TombstonePartitions,
@@ -196,7 +194,7 @@ async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions
 async def test_the_question_about_partitions_fails_if_the_disk_does() -> None:
     member = Cluster().owner
     member.engine.fail_next_commit(Fault.FLUSH)
-    assert isinstance(await member.asked(TombstonePartitions([0], 1, 0)), Failed)
+    assert isinstance(await member.asked(TombstonePartitions([0], 1, 0)), DynamoError)
 
 
 # -- collecting ----------------------------------------------------------------------------------

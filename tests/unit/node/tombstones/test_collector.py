@@ -11,9 +11,8 @@ from dynamo.errors import PeerLost
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.collector import NOT_CHECKED
 from dynamo.node.tombstones.questions import SETTLING
-from dynamo.rpc.messages import (
-    Done,
-    Reply,
+from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.tombstones import (
     TombstoneAsk,
     TombstoneCollect,
     TombstonePartitions,

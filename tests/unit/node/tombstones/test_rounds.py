@@ -7,7 +7,8 @@ import pytest
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
 from dynamo.errors import PeerLost
-from dynamo.rpc.messages import Done, Reply, TombstoneClock, TombstoneRound
+from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
 from tests.unit.node.asking import ask
 from tests.unit.node.tombstone_cluster import (
     DELETED,

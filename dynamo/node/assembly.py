@@ -1,0 +1,386 @@
+"""Builds the parts of a node and connects them.
+
+Only this file, `stores.py`, `maintenance.py`, `elasticity.py` and `peers/links.py` read the
+settings; all other parts get plain values.
+
+    coordinator, listing        maintenance (handoff, anti-entropy, ...)
+        |                           |
+    replica (own copies)        dispatch, links (peers, server, gossip, ...)
+        |
+    stores (objects, hints, trees) -- engine -- disk
+"""
+
+import asyncio
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+
+from dynamo.config import ClusterConfig, NodeConfig, require_agreement
+from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.cluster.lineage import START_BYTES
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import NodeId
+from dynamo.node.coverage.listing import Listing
+from dynamo.node.elasticity import Elasticity
+from dynamo.node.maintenance import Maintenance
+from dynamo.node.membership.bucket_properties import BucketProperties
+from dynamo.node.membership.bucket_types import BucketTypes
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.joining import Joining
+from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.removal import Removal
+from dynamo.node.part import Part
+from dynamo.node.peers.dispatch import Dispatch
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.large_states import Transfer
+from dynamo.node.peers.links import Links
+from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.replica import Replica
+from dynamo.node.reports.local import Operations
+from dynamo.node.reports.reports import Reports
+from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.writes.forwarded import ForwardedWrites
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.stats import Stats
+from dynamo.node.stores import Stores
+from dynamo.node.sync.divergence import Divergence
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.rpc.wire import Wire
+from dynamo.storage.disk.lineage import LineageStore, begin
+from dynamo.storage.engine import Engine
+
+TASKS_MAX = 10_000
+"""Limits the work that peers can cause at the same time, mostly forwarded writes."""
+
+
+class Assembly(ABC):
+    """The parts of a node. `Node` starts and stops them, and describes the arguments.
+
+    Attributes:
+        cluster: the settings that all nodes have in common.
+        config: the settings of this node.
+        rng: the source of all randomness.
+        wall_ms: the wall clock in milliseconds. Its time stamps are shown to clients, and order
+            writes in buckets that want this.
+        stopwatch_s: an exact clock in seconds, for latencies.
+        coordinator: coordinates reads and writes.
+        listing: lists keys and buckets.
+        bucket_properties: changes the properties of buckets.
+        bucket_types: creates and activates bucket types.
+        operations: reports about this node, for operators.
+        reports: those about the whole cluster.
+        removal: removes other nodes.
+        plans: changes the members.
+        elasticity: this node's part in moves of partitions.
+        maintenance: the background jobs.
+        stores: the data on the node's disk.
+        links: the connections to other nodes.
+        stats: the counts.
+        view: the cluster as this node sees it.
+        replica: answers requests about the node's data.
+        dispatch: the way of messages to and from the parts.
+        forwarded: coordinates the writes that peers forward.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        *,
+        engine: Engine,
+        lineage: LineageStore,
+        wire: Wire,
+        rng: random.Random,
+        wall_ms: Callable[[], int],
+        stopwatch_s: Callable[[], float] | None,
+        frame_bytes_max: int,
+    ) -> None:
+        require_agreement(cluster, config)
+        self._loop = asyncio.get_running_loop()
+        self.cluster = cluster
+        self.config = config
+        self.rng = rng
+        self.wall_ms = wall_ms
+        self.stopwatch_s = stopwatch_s or self._loop.time
+        self.stats = Stats(self._loop.time)
+        self._engine = engine
+        self._tasks = Tasks(tasks_max=TASKS_MAX)
+        self._lineages = lineage
+        self._lineage = begin(lineage, rng.randbytes(START_BYTES))
+
+        # The order matters: later parts use earlier ones, and some draw from `rng`.
+        self.view = self._make_view()
+        self._memory = FactStore(engine, self.view.facts)
+        self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
+        self.replica = self._make_replica()
+        self.links = self._make_links(wire, frame_bytes_max)
+        self._epochs = Epochs(self.view, self._memory, self.links.peers)
+        self._transfer = self._make_transfer()
+        self._own = self._make_own_record()
+        self.dispatch = Dispatch(self.view, self._epochs, self._transfer, self._own)
+        self._send = self.dispatch.send
+        publisher = Publisher(self.view, self._memory, self.links.gossip)
+        self._versions = self._make_version_generator()
+        self.maintenance = self._make_maintenance()
+        self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
+        self.maintenance.anti_entropy.is_urgent = lambda: not self.stores.refill.is_over
+        self.elasticity = self._make_elasticity(publisher)
+        self._leaving = self.elasticity.leaving
+        self.plans = self.elasticity.plans
+        self._joining = self._make_joining()
+        self.coordinator = self._make_coordinator()
+        self.forwarded = ForwardedWrites(
+            self.view.me, self.coordinator.forwarded, self._tasks, is_serving=lambda: self.serving
+        )
+        self.listing = self._make_listing()
+        self.bucket_properties = BucketProperties(self.view, publisher)
+        self.bucket_types = self._make_bucket_types(publisher)
+        self.removal = Removal(self.view, publisher)
+
+        self._parts: list[Part] = [
+            self._tasks,
+            self._memory,
+            self._own,
+            self.stores,
+            self.replica,
+            self._make_batch_answers(),
+            self.links,
+            self._epochs,
+            *self.elasticity.parts,
+            self.forwarded,
+            self.listing,
+            self.bucket_types,
+            *self.maintenance.parts,
+        ]
+        self.operations = self._make_operations()
+        self.reports = self._make_reports()
+        self._parts.append(self.reports)
+        self.dispatch.serve(self._parts)
+
+    @property
+    @abstractmethod
+    def serving(self) -> bool:
+        """Whether this node accepts requests."""
+
+    @property
+    def divergence(self) -> Divergence:
+        """Reports whether all replicas are equal."""
+        return self.maintenance.divergence
+
+    @property
+    def properties(self) -> PropertyBook:
+        """The properties of all buckets."""
+        return self.view.properties
+
+    @property
+    def ring(self) -> Ring:
+        """The ring as this node knows it."""
+        return self.view.ring
+
+    # -- parts -----------------------------------------------------------------------------------
+
+    def _make_view(self) -> ClusterView:
+        me = NodeId(self.config.node_id)
+        # Types in the settings need the same claimant on all nodes, like all their facts.
+        claimant = min([me, *(seed.node_id for seed in self.config.seeds)])
+        properties = PropertyBook(
+            self.cluster.types, self.cluster.bucket_defaults, claimant=claimant
+        )
+        return ClusterView(me, self.cluster.partitions, properties)
+
+    def _make_replica(self) -> Replica:
+        return Replica(
+            self.stores.objects,
+            self.stores.hints,
+            self.stats.counters,
+            self.wall_ms,
+            partitions=self.cluster.partitions,
+            refill=self.stores.refill,
+        )
+
+    def _make_batch_answers(self) -> BatchAnswers:
+        return BatchAnswers(
+            self.replica,
+            self.stores.objects,
+            self.stats.counters,
+            state_bytes_max=self.config.siblings_bytes_max,
+        )
+
+    def _make_links(self, wire: Wire, frame_bytes_max: int) -> Links:
+        return Links(
+            self.view,
+            wire,
+            self.rng,
+            self._loop.time,
+            self.cluster,
+            self.config,
+            self._lineage,
+            handle=lambda *request: self.dispatch.handle(*request),
+            frame_bytes_max=frame_bytes_max,
+        )
+
+    def _make_transfer(self) -> Transfer:
+        return Transfer(
+            self._epochs.send,
+            self.replica.get,
+            self.replica.put,
+            part_bytes_max=self.config.siblings_bytes_max,
+            timeout_s_max=self.cluster.stragglers_s_max,
+        )
+
+    def _make_own_record(self) -> OwnRecord:
+        return OwnRecord(
+            self.view,
+            self.links.peers,
+            self.stores.refill,
+            self._loop.time,
+            rpc=self.config.advertised_rpc,
+            http=self.config.advertised_http,
+            weight=self.config.weight,
+            zone=self.config.zone,
+            start=self._lineage.last_start,
+            data_dir=self.config.data_dir,
+            refused_s_max=self._name_taken_s_max,
+        )
+
+    @property
+    def _name_taken_s_max(self) -> float:
+        """How long the previous process with this node's name may still seem to run."""
+        return 3 * self.links.instances.silence_s
+
+    def _make_elasticity(self, publisher: Publisher) -> Elasticity:
+        return Elasticity(
+            self.view,
+            self._engine,
+            self.stores,
+            self.maintenance,
+            publisher,
+            self._send,
+            self.rng,
+            self._loop.time,
+            self.wall_ms,
+            self.config,
+            requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
+            take_writes=self.replica.take_writes,
+        )
+
+    def _make_joining(self) -> Joining:
+        return Joining(
+            self.view,
+            self._own,
+            self.links.gossip,
+            self.links.peers,
+            self._loop.time,
+            seeds=frozenset(self.links.seeds),
+            callers=self.links.instances.nodes,
+            found=self.elasticity.found,
+        )
+
+    def _make_version_generator(self) -> VersionGenerator:
+        return VersionGenerator(
+            self.stores.objects,
+            self.rng.randbytes,
+            self._loop.time,
+            known=self.stores.known,
+            siblings_max=self.config.siblings_max,
+            siblings_bytes_max=self.config.siblings_bytes_max,
+            on_detached=self.stores.watch.removed_key,
+            is_hinted=self.stores.hints.has_hint,
+        )
+
+    def _make_maintenance(self) -> Maintenance:
+        return Maintenance(
+            self.view,
+            self.stores,
+            self._send,
+            self._tasks,
+            self.stats.counters,
+            self.rng,
+            self._loop.time,
+            self.wall_ms,
+            self.config,
+            is_serving=lambda: self.serving,
+            versions=self._versions,
+            settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
+        )
+
+    def _make_coordinator(self) -> Coordinator:
+        batches = PutBatches(
+            self.view.me, self._send, state_bytes_max=self.config.siblings_bytes_max
+        )
+        env = Environment(
+            me=self.view.me,
+            send=batches.send,
+            counters=self.stats.counters,
+            stopwatch_s=self.stopwatch_s,
+            replica_timeout_s=self.config.replica_timeout_s,
+            stragglers_s_max=self.cluster.stragglers_s_max,
+            read_repair=self.config.read_repair,
+        )
+        return Coordinator(
+            env,
+            self.view,
+            self._versions,
+            self.replica,
+            WholeContexts(self.view.me, self.stores.known, self._send),
+            self._epochs,
+            self.stats,
+            self.maintenance.pacer,
+            self.wall_ms,
+            state_bytes_max=self.config.siblings_bytes_max,
+        )
+
+    def _make_listing(self) -> Listing:
+        return Listing(
+            self.view,
+            self._send,
+            self.coordinator.get,
+            self._loop.time,
+            replica_timeout_s=self.config.replica_timeout_s,
+        )
+
+    def _make_bucket_types(self, publisher: Publisher) -> BucketTypes:
+        return BucketTypes(
+            self.view,
+            publisher,
+            self._memory,
+            self.links.gossip,
+            self.links.peers,
+            self._tasks,
+            type_defaults=self.cluster.type_defaults,
+        )
+
+    def _make_operations(self) -> Operations:
+        figures = [figure for part in self._parts for figure in part.figures()]
+        return Operations(
+            self.view,
+            self.links,
+            self.stores,
+            self.maintenance,
+            self.stats,
+            [*self.stats.figures, *figures],
+            self._loop.time,
+            self.wall_ms,
+        )
+
+    def _make_reports(self) -> Reports:
+        return Reports(
+            self.view,
+            self.links,
+            self.stores,
+            self.operations,
+            self.coordinator,
+            self.stats,
+            self._send,
+            self._loop.time,
+            self.wall_ms,
+            cluster_name=self.cluster.name,
+            size=lambda: self._engine.size,
+            move_status=self.plans.status,
+        )

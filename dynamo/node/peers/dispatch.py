@@ -1,0 +1,74 @@
+"""Hands each request to the part that answers it, whether a peer or this node itself asks.
+
+A request to a peer passes these layers; each forwards what is not its business:
+
+    put_batches.py      joins the small writes of one turn of the loop (only for the coordinator)
+    dispatch.py         answers here if this node is the receiver
+    large_states.py     cuts a large state into parts
+    epochs.py           brings a peer that is behind up to the placement, and sends again
+    rpc/peers.py        finds the connection
+    rpc/caller.py       frames the request, and turns what comes back into its reply or an error
+"""
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError, NotReady
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.part import Asked, Handlers, Part, merged
+from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.large_states import Transfer
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import Request
+from dynamo.rpc.server import Respond
+
+
+class Dispatch:
+    """The table of handlers, and the checks that every request passes."""
+
+    def __init__(
+        self, view: ClusterView, epochs: Epochs, transfer: Transfer, own: OwnRecord
+    ) -> None:
+        self._view = view
+        self._epochs = epochs
+        self._transfer = transfer
+        self._own = own
+        self._loop = asyncio.get_running_loop()
+        self._handlers: Handlers = {}
+        self._handlers_for_peers: Handlers = {}
+
+    def serve(self, parts: Iterable[Part]) -> None:
+        """Let these parts answer. Only peers get large states in parts."""
+        self._handlers = merged(parts)
+        self._handlers_for_peers = {**self._handlers, **self._transfer.handlers()}
+
+    def handle(
+        self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
+    ) -> None:
+        """Answer a peer. If this raises an error, it becomes the answer."""
+        if request.is_write:
+            if self._view.is_removed(peer):
+                # It may not know this, and may send data that was deleted and forgotten since.
+                raise NotReady(f"{peer} was removed from the cluster")
+            if self._own.removed:
+                raise NotReady(f"{self._view.me} was removed from the cluster")
+        self._epochs.check(request)
+        self._handlers_for_peers[type(request)](request, Asked(peer, deadline_s, respond))
+
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
+        """Send a request to a node. This node itself may answer reads before this returns."""
+        if node != self._view.me:
+            self._transfer.send(node, request, timeout_s, on_reply)
+            return
+        asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        try:
+            self._epochs.check(request)
+            self._handlers[type(request)](request, asked)
+        except DynamoError as error:
+            self._loop.call_soon(on_reply, node, error)

@@ -1,0 +1,169 @@
+"""How a message is declared, and the replies that any request can get.
+
+    @request(2, fence=Fence.KEY, is_write=True)
+    class ReplicaPut(Request[Done]):
+        key: bytes
+
+That is all: frames, the checks of senders and receivers, and the type of the reply follow from it.
+A message travels as the array of its fields. A receiver skips fields that it does not know, and
+gives missing ones their defaults, so new fields go to the end. A node of level 1 does neither, and
+closes the connection.
+
+Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
+decodes and checks them; code that only stores or compares them does not need to.
+"""
+
+import enum
+from collections.abc import Callable
+from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
+
+import msgspec
+
+PROTOCOL_VERSION = 7
+
+ANY_EPOCH = 0
+"""Instead of the epoch of the sender's placement: the answer counts towards no quorum, so a replica
+need not know the same placement (`node/peers/epochs.py`)."""
+
+LIST_LEN_MAX = 65_536
+
+_T = TypeVar("_T")
+Items = Annotated[list[_T], msgspec.Meta(max_length=LIST_LEN_MAX)]
+"""A list in a message. A longer one is refused before memory is allocated for it."""
+
+
+class Fence(enum.Enum):
+    """When a receiver refuses a request because of the placement that its field `epoch` names.
+
+    With any fence, it refuses an epoch that it does not know yet.
+
+    Attributes:
+        NONE: never; the request names no epoch.
+        KNOWN: only then.
+        KEY: also if the replicas of `key` have changed since.
+        KEYS: also if those of any of `keys` have.
+        PARTITION: also if those of `partition` have.
+        ALL: also if anything has.
+    """
+
+    NONE = enum.auto()
+    KNOWN = enum.auto()
+    KEY = enum.auto()
+    KEYS = enum.auto()
+    PARTITION = enum.auto()
+    ALL = enum.auto()
+
+
+class Message(msgspec.Struct, array_like=True, gc=False):
+    """A request or a reply.
+
+    Attributes:
+        wire_number: never reused for another message.
+    """
+
+    wire_number: ClassVar[int]
+
+
+class Reply(Message):
+    """The answer to a request."""
+
+
+R = TypeVar("R", bound=Reply, covariant=True)
+
+
+class Request(Message, Generic[R]):
+    """A request that is answered by an `R`, or fails. For the attributes see `request`."""
+
+    fence: ClassVar[Fence]
+    is_write: ClassVar[bool]
+    level: ClassVar[int]
+    replies: ClassVar[frozenset[type[Reply]]]
+
+
+REQUESTS: dict[int, type[Request[Any]]] = {}
+REPLIES: dict[int, type[Reply]] = {}
+
+_Request = TypeVar("_Request", bound=Request[Any])
+
+
+def request(
+    number: int, *, fence: Fence, is_write: bool, level: int = 1, or_else: type[Reply] | None = None
+) -> Callable[[type[_Request]], type[_Request]]:
+    """Declare a request.
+
+    Args:
+        number: on the wire.
+        fence: how the receiver checks its epoch.
+        is_write: it changes what the receiver stores, so it is refused from and by removed nodes.
+        level: it is sent only to nodes whose program knows this level.
+        or_else: a further reply, which the layer that sends the request hides from its callers.
+    """
+
+    def declare(cls: type[_Request]) -> type[_Request]:
+        if ("epoch" in cls.__struct_fields__) == (fence is Fence.NONE):
+            raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
+        [answer] = get_args(vars(cls)["__orig_bases__"][0])
+        cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
+        cls.fence, cls.is_write, cls.level = fence, is_write, level
+        _enter(cls, number, REQUESTS)
+        return cls
+
+    return declare
+
+
+def reply(number: int) -> Callable[[type[R]], type[R]]:
+    """Declare a reply with its number on the wire."""
+
+    def declare(cls: type[R]) -> type[R]:
+        _enter(cls, number, REPLIES)
+        return cls
+
+    return declare
+
+
+def _enter(cls: type[Message], number: int, table: dict[int, Any]) -> None:
+    if taken := REQUESTS.get(number) or REPLIES.get(number):
+        raise TypeError(f"{cls.__name__} has the number of {taken.__name__}")
+    cls.wire_number = number
+    table[number] = cls
+
+
+@reply(64)
+class Done(Reply):
+    """The request was done; for a write, durably."""
+
+
+@reply(102)
+class Closing(Reply):
+    """The node stops. Answers no call, and has call id 0; like GOAWAY of HTTP/2.
+
+    Attributes:
+        last_call_id: calls up to this one are still answered. Later ones have no effect.
+    """
+
+    last_call_id: int
+
+
+@reply(127)
+class Failed(Reply):
+    """The request failed. Only `rpc/` sees this; handlers and callers deal in errors.
+
+    Attributes:
+        code: a `FailureCode` number.
+        text: the message for the client.
+        what: the quorum that was missed; "" for other failures.
+        needed: answers that the quorum needed.
+        got: answers that it got.
+        definite: nothing was stored anywhere.
+        acks: the number of nodes that confirmed a write.
+        receipt: JSON (`core/receipts.py`); "" if not asked for.
+    """
+
+    code: int
+    text: str
+    what: str
+    needed: int
+    got: int
+    definite: bool
+    acks: int = 0
+    receipt: str = ""

@@ -1,0 +1,70 @@
+"""Heartbeats, gossip, and the activation of bucket types."""
+
+from dynamo.rpc.messages.base import Done, Fence, Items, Reply, Request, reply, request
+
+
+@request(1, fence=Fence.NONE, is_write=False)
+class Heartbeat(Request[Done]):
+    """Checks that the peer answers."""
+
+
+@reply(67)
+class GossipDigest(Reply):
+    """The names and fingerprints of all facts; both empty if the hashes were equal."""
+
+    names: Items[bytes]
+    versions: Items[bytes]
+
+
+@request(5, fence=Fence.NONE, is_write=False)
+class GossipOffer(Request[GossipDigest]):
+    """Starts push-pull gossip with the hash of all facts."""
+
+    view_hash: bytes
+
+
+@reply(68)
+class GossipFacts(Reply):
+    """The first of the wanted facts, as many as fit into one message."""
+
+    facts: Items[bytes]
+
+
+@request(6, fence=Fence.NONE, is_write=False)
+class GossipExchange(Request[GossipFacts]):
+    """Sends facts that the peer lacks and asks for others.
+
+    Repeated until both books are equal, as one message holds only one piece
+    (`core/cluster/facts.py`).
+
+    Attributes:
+        facts: encoded facts.
+        wanted: names of the facts asked for.
+    """
+
+    facts: Items[bytes]
+    wanted: Items[bytes]
+
+
+@reply(78)
+class TypeHeld(Reply):
+    """The bucket type as a node knows it, and the members it knows at that moment.
+
+    Attributes:
+        fact: the newest known fact of this name, encoded; durable if it equals the one sent.
+        members: fact names of the records of all nodes that are not removed.
+    """
+
+    fact: bytes
+    members: Items[bytes]
+
+
+@request(16, fence=Fence.NONE, is_write=True)
+class ConfirmType(Request[TypeHeld]):
+    """Asks the peer to store this bucket type on its disk.
+
+    Attributes:
+        fact: encoded fact.
+    """
+
+    fact: bytes

@@ -1,0 +1,95 @@
+"""Deciding and spreading placements."""
+
+from dynamo.rpc.messages.base import Done, Fence, Reply, Request, reply, request
+
+
+@request(22, fence=Fence.NONE, is_write=False)
+class LearnPlacement(Request[Done]):
+    """Tells the peer a placement. Answered once it uses it or a newer one.
+
+    Attributes:
+        fact: encoded fact.
+    """
+
+    fact: bytes
+
+
+@reply(84)
+class PlacementHeld(Reply):
+    """The placement that a node uses.
+
+    Attributes:
+        fact: encoded fact; b"" if it has none.
+    """
+
+    fact: bytes
+
+
+@request(23, fence=Fence.NONE, is_write=False)
+class ReadPlacement(Request[PlacementHeld]):
+    """Asks for the placement that the peer uses."""
+
+
+@reply(85)
+class VoteGiven(Reply):
+    """A vote, which the node has stored.
+
+    Attributes:
+        voter: identifies the memory of its votes.
+        promised_number: with `promised_by` the highest ballot that it has promised.
+        promised_by: see there.
+        accepted_number: with `accepted_by` the ballot of the placement that it has accepted; 0 if
+            it has accepted none.
+        accepted_by: see there.
+        placement: the encoded fact that it has accepted.
+    """
+
+    voter: bytes
+    promised_number: int
+    promised_by: str
+    accepted_number: int
+    accepted_by: str
+    placement: bytes
+
+
+@request(24, fence=Fence.ALL, is_write=True)
+class AskVote(Request[VoteGiven]):
+    """Asks the peer to vote on the next placement.
+
+    Attributes:
+        epoch: of the current placement.
+        number: with `by` the ballot (`core/moves/agreement.py`).
+        by: the node that proposes.
+        placement: the encoded fact to accept; b"" in the first phase.
+    """
+
+    epoch: int
+    number: int
+    by: str
+    placement: bytes
+
+
+@reply(97)
+class PlanHeld(Reply):
+    """The changes of a plan in JSON (`core/moves/changes.py`); b"" if the node did not make it."""
+
+    changes: bytes
+
+
+@request(33, fence=Fence.NONE, is_write=False)
+class ReadPlan(Request[PlanHeld]):
+    """Asks for the changes of a plan, if the peer made it."""
+
+    plan: str
+
+
+@reply(86)
+class ProgressMade(Reply):
+    """A node's part in the current move, encoded (`core/moves/survey.py`)."""
+
+    progress: bytes
+
+
+@request(25, fence=Fence.NONE, is_write=False)
+class ReadProgress(Request[ProgressMade]):
+    """Asks how far the peer's part in the current move is."""

@@ -1,0 +1,209 @@
+"""Reads and writes of keys, between a coordinator and the replicas."""
+
+from dynamo.rpc.messages.base import ANY_EPOCH, Done, Fence, Items, Reply, Request, reply, request
+
+MISSING = b""
+"""The encoded state (or clock) of a key that a replica does not hold."""
+
+KEYS_MAX = 64
+"""Keys in a batch. More would save little, and the first would wait longer for the last."""
+
+
+@reply(65)
+class Held(Reply):
+    """A node's copy of a key.
+
+    Attributes:
+        data: the encoded state or clock, as asked; `MISSING` if there is none.
+        may_lack: the node lost its disk and may lack writes, so the answer does not count towards
+            R.
+    """
+
+    data: bytes
+    may_lack: bool = False
+
+
+@reply(83)
+class HeldLarge(Reply):
+    """The state is too large for one message: it must be read with `ReplicaGetPart`.
+
+    Attributes:
+        size_bytes: the size of the state.
+    """
+
+    size_bytes: int
+
+
+@request(3, fence=Fence.KEY, is_write=False, or_else=HeldLarge)
+class ReplicaGet(Request[Held]):
+    """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
+
+    Attributes:
+        key: encoded key.
+        stands_in_for: read the hint for this node; "" for the peer's own copy.
+        version_only: answer with the clock instead of the whole state.
+        epoch: of the sender's placement.
+    """
+
+    key: bytes
+    stands_in_for: str
+    version_only: bool
+    epoch: int = ANY_EPOCH
+
+
+@request(2, fence=Fence.KEY, is_write=True)
+class ReplicaPut(Request[Done]):
+    """Merges `state` into the peer's copy of `key`. Answered once it is durable.
+
+    Attributes:
+        key: encoded key.
+        state: encoded siblings.
+        stands_in_for: store the state as a hint for this node; "" for the peer's own copy.
+        epoch: of the sender's placement.
+    """
+
+    key: bytes
+    state: bytes
+    stands_in_for: str
+    epoch: int = ANY_EPOCH
+
+
+@reply(100)
+class CopiesHeld(Reply):
+    """A node's copies of several keys.
+
+    Attributes:
+        data: for each key, as in `Held`.
+        skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
+            are large, unreadable, or may lack writes.
+    """
+
+    data: Items[bytes]
+    skipped: Items[int]
+
+
+@request(41, fence=Fence.KEYS, is_write=False)
+class ReplicaGets(Request[CopiesHeld]):
+    """A `ReplicaGet` for each of several own copies."""
+
+    keys: Items[bytes]
+    version_only: Items[bool]
+    epoch: int
+
+
+@reply(101)
+class PutsFailed(Reply):
+    """The writes at these positions failed, each as in `Failed`. The others are durable."""
+
+    positions: Items[int]
+    codes: Items[int]
+    texts: Items[str]
+    definite: Items[bool]
+
+
+@request(40, fence=Fence.KEYS, is_write=True)
+class ReplicaPuts(Request[Done | PutsFailed]):
+    """A `ReplicaPut` for each of several own copies."""
+
+    keys: Items[bytes]
+    states: Items[bytes]
+    epoch: int
+
+
+@reply(79)
+class HeldPart(Reply):
+    """One part of an encoded state.
+
+    Attributes:
+        data: the part; b"" if the state is shorter than that.
+        size_bytes: of the whole state.
+        version: a digest of the state's clock; parts belong together if it is the same.
+        may_lack: as in `Held`.
+    """
+
+    data: bytes
+    size_bytes: int
+    version: bytes
+    may_lack: bool
+
+
+@request(17, fence=Fence.KEY, is_write=False)
+class ReplicaGetPart(Request[HeldPart]):
+    """Reads one part of the peer's large copy of `key`.
+
+    Attributes:
+        key: encoded key.
+        stands_in_for: see `ReplicaGet`.
+        offset: where the part begins in the encoded state.
+        epoch: see `ReplicaGet`.
+    """
+
+    key: bytes
+    stands_in_for: str
+    offset: int
+    epoch: int = ANY_EPOCH
+
+
+@request(21, fence=Fence.KEY, is_write=True)
+class ReplicaPutPart(Request[Done]):
+    """One part of a state that is too large for one message.
+
+    The last part is answered like the whole `ReplicaPut`.
+
+    Attributes:
+        key: see `ReplicaPut`.
+        stands_in_for: see `ReplicaPut`.
+        transfer: a number that all parts of the state have in common.
+        offset: where the part begins in the encoded state.
+        size_bytes: of the whole state.
+        data: the part.
+        epoch: see `ReplicaPut`.
+    """
+
+    key: bytes
+    stands_in_for: str
+    transfer: int
+    offset: int
+    size_bytes: int
+    data: bytes
+    epoch: int = ANY_EPOCH
+
+
+@reply(66)
+class PutDone(Reply):
+    """The write met its quorum.
+
+    Attributes:
+        acks: the number of nodes that have stored it so far.
+        state: the state after the write; b"" if not asked for, or too large.
+        receipt: JSON (`core/receipts.py`); "" if not asked for.
+    """
+
+    acks: int
+    state: bytes
+    receipt: str
+
+
+@request(4, fence=Fence.KEY, is_write=True)
+class ForwardPut(Request[PutDone]):
+    """Asks a primary of `key` to coordinate a write.
+
+    Attributes:
+        key: encoded key.
+        value: encoded value.
+        context: encoded context of the client; b"" if it sent none.
+        quorum: n, w, pw, dw, node_confirms, sloppy (0 or 1).
+        policy: the bucket's conflict policy, a `Conflicts` number.
+        return_state: return the state after the write.
+        trace: return a receipt.
+        epoch: of the sender's placement.
+    """
+
+    key: bytes
+    value: bytes
+    context: bytes
+    quorum: Items[int]
+    policy: int
+    return_state: bool
+    trace: bool
+    epoch: int = ANY_EPOCH

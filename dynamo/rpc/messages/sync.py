@@ -1,0 +1,154 @@
+"""Comparing replicas by digests, and copying what differs."""
+
+from dynamo.rpc.messages.base import ANY_EPOCH, Fence, Items, Reply, Request, reply, request
+
+
+@reply(70)
+class TreeDigests(Reply):
+    """Digests from hash trees.
+
+    Attributes:
+        digests: in the order of the requested nodes; empty if `absent` is not.
+        absent: requested partitions that this node cannot compare now, because it is not a replica
+            or their trees are not loaded. One bit for each partition; b"" if there are none.
+        ns: all values of n for which this node holds keys.
+    """
+
+    digests: Items[int]
+    absent: bytes
+    ns: Items[int]
+
+
+@request(8, fence=Fence.ALL, is_write=False)
+class ReadTrees(Request[TreeDigests]):
+    """Reads digests from the peer's hash trees.
+
+    Attributes:
+        n: use the trees of keys with this many replicas.
+        partitions: one bit for each partition, partition 0 in the lowest bit of the first byte. The
+            trees of these partitions form one tree (`core/merkle.py`).
+        nodes: numbers of the tree nodes to read.
+        epoch: of the sender's placement.
+    """
+
+    n: int
+    partitions: bytes
+    nodes: Items[int]
+    epoch: int = ANY_EPOCH
+
+
+@reply(71)
+class TreeKeys(Reply):
+    """One page of keys, in the order of the hash trees.
+
+    Attributes:
+        keys: encoded keys.
+        digests: the digest of each key.
+        last: the last key examined, to continue after; b"" on the last page.
+    """
+
+    keys: Items[bytes]
+    digests: Items[int]
+    last: bytes
+
+
+@request(9, fence=Fence.ALL, is_write=False)
+class ListTreeKeys(Request[TreeKeys]):
+    """Lists the keys below nodes of the peer's hash trees.
+
+    Attributes:
+        n: see `ReadTrees`.
+        partitions: see `ReadTrees`.
+        nodes: numbers of tree nodes, ascending, none below another.
+        after: the last key of the previous page; b"" for the first page.
+        limit: the most keys to examine.
+        epoch: see `ReadTrees`.
+    """
+
+    n: int
+    partitions: bytes
+    nodes: Items[int]
+    after: bytes
+    limit: int
+    epoch: int = ANY_EPOCH
+
+
+@reply(87)
+class StatesHeld(Reply):
+    """A node's copies of the first of the keys asked for, as many as fit into one message.
+
+    Attributes:
+        states: encoded; `MISSING` for a key that the node does not hold. Empty if the first one is
+            too large, and has to be read with `ReplicaGet`.
+        pause_ms: how long to wait before the next request, for the sake of the node's clients.
+    """
+
+    states: Items[bytes]
+    pause_ms: int
+
+
+@request(26, fence=Fence.NONE, is_write=False)
+class ReadStates(Request[StatesHeld]):
+    """Reads the peer's copies of several keys.
+
+    Attributes:
+        keys: encoded keys.
+    """
+
+    keys: Items[bytes]
+
+
+@reply(88)
+class DigestsHeld(Reply):
+    """The digests of a node's copies, which are on its disk.
+
+    Attributes:
+        digests: for each key asked for; 0 if the node has no readable copy.
+    """
+
+    digests: Items[int]
+
+
+@request(27, fence=Fence.NONE, is_write=False)
+class ReadDigests(Request[DigestsHeld]):
+    """Reads the digests of the peer's copies of several keys.
+
+    Attributes:
+        keys: encoded keys.
+    """
+
+    keys: Items[bytes]
+
+
+@reply(96)
+class PartitionPage(Reply):
+    """One page of the keys of a partition.
+
+    Attributes:
+        keys: encoded keys.
+        digests: the digest of each key.
+        last: the place to continue after; b"" on the last page.
+        pause_ms: as in `StatesHeld`.
+    """
+
+    keys: Items[bytes]
+    digests: Items[int]
+    last: bytes
+    pause_ms: int
+
+
+@request(32, fence=Fence.KNOWN, is_write=False)
+class ListPartition(Request[PartitionPage]):
+    """Lists all keys of a partition with their digests.
+
+    Attributes:
+        partition: the partition.
+        root: the digest of all that the sender holds of it. If the peer's is equal, it lists none.
+        after: `last` of the previous page; b"" for the first page.
+        epoch: of the sender's placement.
+    """
+
+    partition: int
+    root: int
+    after: bytes
+    epoch: int

@@ -1,0 +1,93 @@
+"""Collecting tombstones (`node/tombstones/collector.py`)."""
+
+from dynamo.rpc.messages.base import Fence, Items, Reply, Request, reply, request
+
+
+@reply(80)
+class TombstoneClock(Reply):
+    """The clock of a node.
+
+    Attributes:
+        members: hash of all member records that it knows.
+        process: a number that identifies its process.
+        clock_ms: monotonic time; comparable only with other answers of the same process.
+    """
+
+    members: bytes
+    process: int
+    clock_ms: int
+
+
+@request(18, fence=Fence.NONE, is_write=False)
+class TombstoneRound(Request[TombstoneClock]):
+    """Reads the peer's clock. Answered once all earlier writes are durable."""
+
+
+@reply(81)
+class HeldPartitions(Reply):
+    """Those of the partitions asked about in which the node holds keys."""
+
+    partitions: Items[int]
+
+
+@request(19, fence=Fence.NONE, is_write=False)
+class TombstonePartitions(Request[HeldPartitions]):
+    """Asks in which of these partitions the peer holds any key.
+
+    Attributes:
+        partitions: the partitions.
+        process: from the peer's `TombstoneClock`.
+        since_ms: `clock_ms` from the same message.
+    """
+
+    partitions: Items[int]
+    process: int
+    since_ms: int
+
+
+@reply(82)
+class TombstoneStands(Reply):
+    """A `Standing` for each of the deleted keys asked about."""
+
+    standings: Items[int]
+
+
+@request(20, fence=Fence.NONE, is_write=False)
+class TombstoneAsk(Request[TombstoneStands]):
+    """Asks whether the peer has held exactly these states of deleted keys since a moment.
+
+    Attributes:
+        keys: encoded keys.
+        digests: digest of each key's state; b"" if the peer should hold nothing.
+        process: from the peer's `TombstoneClock`.
+        since_ms: `clock_ms` from the same message.
+    """
+
+    keys: Items[bytes]
+    digests: Items[bytes]
+    process: int
+    since_ms: int
+
+
+@reply(77)
+class TombstonesKept(Reply):
+    """The keys that the node did not forget; the others are durably forgotten.
+
+    Attributes:
+        keys: encoded keys.
+    """
+
+    keys: Items[bytes]
+
+
+@request(15, fence=Fence.NONE, is_write=True)
+class TombstoneCollect(Request[TombstonesKept]):
+    """Asks the peer to forget those deleted keys whose states are exactly these.
+
+    Attributes:
+        keys: encoded keys.
+        digests: digest of each key's state.
+    """
+
+    keys: Items[bytes]
+    digests: Items[bytes]
