@@ -1,6 +1,6 @@
 """Measures whether forgetting deleted keys keeps pace with deletes.
 
-    python -m tests.cluster.tombstone_figures [--rate 2000] [--duration-s 600] [--unwritten]
+    python -m tests.benchmarks.tombstone [--rate 2000] [--duration-s 600] [--unwritten]
 
 Real nodes on this machine; keys are written and deleted at a steady rate, each once. Prints every
 ten seconds how many deletes were answered, how many tombstones the nodes hold and have forgotten,

@@ -1,6 +1,6 @@
 """Measures durable writes and reads a second against Redis with one replica, in alternating runs.
 
-    python -m tests.cluster.redis_figures [--rounds 3] [--duration-s 10]
+    python -m tests.benchmarks.against_redis [--rounds 3] [--duration-s 10]
 
 Needs `redis-server` and `redis-benchmark`. Both stores get the same numbers of keys, bytes and
 connections, each connection with one operation at a time, and keep their files on the same disk.
@@ -30,7 +30,7 @@ import uvloop
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.interpreter import interpreter
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.figures import bench, tell
+from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
 
 KEYS = 10_000

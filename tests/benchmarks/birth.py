@@ -1,6 +1,6 @@
 """Measures how long a new local cluster takes until all its nodes are members and serve.
 
-python -m tests.cluster.birth_figures [--nodes 30]
+python -m tests.benchmarks.birth [--nodes 30]
 """
 
 import argparse
@@ -12,7 +12,7 @@ from pathlib import Path
 from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.figures import tell
+from tests.benchmarks.figures import tell
 from tests.cluster.harness import free_base_port
 
 

@@ -1,6 +1,6 @@
 """Measures a move of data onto a new node: its time, and what requests take before and during it.
 
-    python -m tests.cluster.move_figures [--megabytes 1000] [--value-bytes 10000] [--rate 200]
+    python -m tests.benchmarks.move [--megabytes 1000] [--value-bytes 10000] [--rate 200]
 
 Three nodes are filled, so that a fourth has to copy the given amount. Meanwhile clients read and
 write values of 1 KiB in another bucket at fixed instants, from which their latency counts. The
@@ -25,7 +25,7 @@ from dynamo.bench.interpreter import interpreter
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.figures import bench, tell
+from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
 
 SHARE_OF_FOURTH = 3 / 4

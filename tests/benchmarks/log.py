@@ -1,6 +1,6 @@
 """Measures the log of one store: recovery, checkpoints, and a stream that outruns LMDB.
 
-    python -m tests.cluster.log_figures [--keys 200000] [--rate 5000] [--stream-mb 1000]
+    python -m tests.benchmarks.log [--keys 200000] [--rate 5000] [--stream-mb 1000]
 
 Prints how long the largest log takes to open; the latency of commits at a steady rate, with and
 without a checkpoint at work; and speed, latency and memory of batches of 1 MB sent as fast as they
@@ -23,7 +23,7 @@ from dynamo.storage.disk.log.frames import encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import Put, Table
-from tests.cluster.figures import memory_mb, tell
+from tests.benchmarks.figures import memory_mb, tell
 from tests.unit.storage.engines import committed
 
 

@@ -1,6 +1,6 @@
 """Measures what a paused or slow replica costs the clients that read.
 
-    python -m tests.cluster.hedging_figures [--rounds 6] [--connections 8]
+    python -m tests.benchmarks.hedging [--rounds 6] [--connections 8]
 
 Three real nodes, R=2, all reads through n1. Each round has three phases of a second: quiet; n2 or
 n3 paused; the same node running for only 5 ms in 50. A second is too short for the failure

@@ -1,6 +1,6 @@
 """Measures how much of its peak a cluster answers in time while it is asked for much more.
 
-    python -m tests.cluster.overload_figures [--times 3] [--rounds 3] [--apart | --equal]
+    python -m tests.benchmarks.overload [--times 3] [--rounds 3] [--apart | --equal]
 
 Three real nodes, on Linux. Each round finds the peak of PUTs, with 400 or 1,000 connections. Then
 it sends `--times` as many over 8,000 connections, and counts those that succeed within a second.

@@ -1,4 +1,4 @@
-"""What ten open consoles cost each node: `python -m tests.console.console_figures`.
+"""What ten open consoles cost each node: `python -m tests.benchmarks.console`.
 
 Five nodes hold 2,000 keys. Their CPU time is taken without consoles, with ten tabs of Chromium on
 n1, and with two on each node. Of the ten, six show Overview, two Ring and two Traffic.

@@ -1,6 +1,6 @@
 """Measures what a million keys cost a cluster, beside one with ten thousand.
 
-    python -m tests.cluster.scale_figures [--keys 1000000] [--duration-s 30] [--rounds 3] [--cached]
+    python -m tests.benchmarks.scale [--keys 1000000] [--duration-s 30] [--rounds 3] [--cached]
         [--cgroup DIRECTORY]
 
 Two clusters of three real nodes on this machine, with values of 100 bytes. Prints the time to load
@@ -28,7 +28,7 @@ from pathlib import Path
 from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.figures import bench, memory_mb, tell
+from tests.benchmarks.figures import bench, memory_mb, tell
 from tests.cluster.harness import eventually, free_base_port
 
 FEW_KEYS = 10_000

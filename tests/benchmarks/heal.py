@@ -1,7 +1,7 @@
 """Measures what a long cut costs once it heals: how soon all replicas are equal, and what requests
 take meanwhile against before.
 
-    python -m tests.cluster.heal_figures [--cut-s 30] [--rate 1500]
+    python -m tests.benchmarks.heal [--cut-s 30] [--rate 1500]
 
 Five nodes on this machine, cut 2|3 while clients of all nodes write and read at a fixed rate; then
 the cut is healed under the same load. Prints a line per phase, the seconds from the heal until no
@@ -20,7 +20,7 @@ from pathlib import Path
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
-from tests.cluster.figures import bench, tell
+from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import free_base_port
 from tests.cluster.relays import Mesh
 
