@@ -9,6 +9,7 @@ import errno
 import gc
 import mimetypes
 import os
+import pkgutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -38,30 +39,24 @@ _F = TypeVar("_F", bound=Callable[..., object])
 
 _OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EPIPE, errno.EBADF})
 
+_DECLARED_IN = {
+    "bench": "dynamo.bench.command:bench",
+    "bucket-type": "dynamo.commands.bucket_type:bucket_type",
+    "cluster": "dynamo.commands.cluster:cluster",
+    "config": "dynamo.commands.samples:config",
+}
+"""Commands that are declared beside their code. Each module is imported when its command runs."""
+
 
 class Commands(click.Group):
     """All commands. A `DynamoError` becomes a message on standard error and exit status 1."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*super().list_commands(ctx), "bench", "bucket-type", "cluster", "config"])
+        return sorted([*super().list_commands(ctx), *_DECLARED_IN])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name == "bench":
-            from dynamo.bench.command import bench
-
-            return bench
-        if cmd_name == "bucket-type":
-            from dynamo.commands.bucket_type import bucket_type
-
-            return bucket_type
-        if cmd_name == "cluster":
-            from dynamo.commands.cluster import cluster
-
-            return cluster
-        if cmd_name == "config":
-            from dynamo.commands.samples import config
-
-            return config
+        if cmd_name in _DECLARED_IN:
+            return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
         return super().get_command(ctx, cmd_name)
 
     def invoke(self, ctx: click.Context) -> object:
