@@ -44,6 +44,7 @@ _DECLARED_IN = {
     "bucket-type": "dynamo.commands.bucket_type:bucket_type",
     "cluster": "dynamo.commands.cluster:cluster",
     "config": "dynamo.commands.samples:config",
+    "remove": "dynamo.commands.remove:remove",
 }
 """Commands that are declared beside their code. Each module is imported when its command runs."""
 
@@ -543,29 +544,6 @@ def delete(
     target = _target(urls, bucket_type, timeout_s, bucket, key)
     console = _trace_console(trace)
     raise SystemExit(asyncio.run(ask(target, context=context, r=r, w=w, trace=console)))
-
-
-@main.command(epilog=_examples("dynamo remove n3"))
-@_asks_nodes
-@click.option("--force", is_flag=True, help="Also if it is up; data that only it has is lost.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.argument("node")
-def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
-    """Remove a node from the cluster for good.
-
-    Use this for a machine that is gone. Other nodes take over its partitions and copy them from the
-    remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
-    node_id and an empty data directory.
-
-    This needs no majority. If keys are lost it only warns; `dynamo cluster change --dead` refuses.
-    """
-    from dynamo.commands.operate import remove as ask
-    from dynamo.commands.operate import warn_of_loss
-
-    asyncio.run(warn_of_loss(urls, node))
-    if not yes:
-        click.confirm(f"Remove {node} for good?", abort=True)
-    asyncio.run(ask(urls, node, even_if_up=force, timeout_s=TIMEOUT_S_DEFAULT))
 
 
 def _target(urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str) -> "Target":

@@ -1,4 +1,4 @@
-"""`dynamo status`, `hints`, `divergence`, `tombstones` and `remove`: commands for operators.
+"""`dynamo status`, `hints`, `divergence` and `tombstones`: commands for operators.
 
 Most ask every node of the cluster, because each knows only its own part, and report the nodes that
 do not answer.
@@ -31,10 +31,8 @@ from dynamo.client.reports import (
     seen_up,
 )
 from dynamo.commands.printing import Exit, print_json, table_of
-from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.verdict import Health, Verdict
-from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 
 _T = TypeVar("_T")
@@ -357,27 +355,3 @@ def _reason(wait: TombstoneWait, seen: Tombstones) -> str:
 
 def _path(key: KeyName) -> str:
     return escape(_printable(f"{key.bucket_type}/{key.bucket}/{key.key}"))
-
-
-async def warn_of_loss(urls: Sequence[str], node: str) -> None:
-    """Warn if keys are lost when a node is removed, or if that is not known."""
-    try:
-        async with Client(urls, timeout_s=2 * STATUS_S_MAX) as client:
-            shares = checked(await client.cluster(), MoveStatus).nodes
-    except DynamoError:
-        click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
-        return
-    if last := sum(share.last_copies for share in shares if share.node == node):
-        said = f"in {many(last, 'partition')}, {node} has the last replica of the keys"
-        click.echo(f"{said} with the lowest n_val: they are lost if it is removed", err=True)
-
-
-async def remove(urls: Sequence[str], node: str, *, even_if_up: bool, timeout_s: float) -> None:
-    """Remove a node for good.
-
-    Raises:
-        DynamoError: the removal failed, or its outcome is unknown.
-    """
-    async with Client(urls, timeout_s=timeout_s) as client:
-        await client.remove(node, even_if_up=even_if_up)
-    click.echo(f"{node} is removed; others take its part, and copy it from the replicas left")

@@ -143,28 +143,3 @@ async def test_a_wait_ends_with_the_move(node, monkeypatch):
 
 def test_durations_are_rough():
     assert [*map(duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]
-
-
-async def removed(node, *options):
-    node.says("DELETE /admin/members/n4", status=204)
-    words = ["remove", "n4", *options, "--node", node.url]
-    done = await asyncio.to_thread(CliRunner().invoke, main, words, "n\n", catch_exceptions=False)
-    return done, any(method == "DELETE" for method, *_ in node.asked)
-
-
-@pytest.mark.parametrize("options", [(), ("--yes",)])
-@pytest.mark.parametrize(("n", "gone"), [(1, []), (3, ["n2", "n3"])])
-async def test_a_removal_tells_first_how_many_partitions_lose_keys(node, options, n, gone):
-    placement = born(4, n=n)
-    answers(node, STATUS, status_of(surveyed(placement, silent=["n4"], removed=gone)))
-    done, is_removed = await removed(node, *options)
-    assert " 8 partitions" in done.stderr
-    assert is_removed == bool(options)
-
-
-@pytest.mark.parametrize("is_known", [True, False])
-async def test_a_removal_without_a_loss_warns_only_if_that_is_not_known(node, is_known):
-    if is_known:
-        answers(node, STATUS, status_of(surveyed(FOUR, silent=["n4"], removed=["n3"])))
-    done, is_removed = await removed(node, "--yes")
-    assert (done.exit_code, is_removed, not done.stderr) == (0, True, is_known)

@@ -14,7 +14,7 @@ from rich.console import Console
 
 from dynamo.cli import main
 from dynamo.client.errors import Unreachable
-from dynamo.commands.operate import divergence, hints, remove, status, tombstones, wait_for_hints
+from dynamo.commands.operate import divergence, hints, status, tombstones, wait_for_hints
 from dynamo.commands.printing import Exit
 from tests.unit.commands.asked import FakeNode, fake_node, printed
 
@@ -308,14 +308,3 @@ async def test_a_node_that_starts_meanwhile_is_waited_for(console: Console) -> N
         node.says("POST /admin/hints/wait", status=503, body=b"joining\n")
         assert await wait_for_hints([node.url], console, timeout_s=30.0) is Exit.DONE
     assert [asked[1] for asked in node.asked].count("/admin/hints/wait") == 2
-
-
-async def test_a_removal_is_asked_for_and_told(
-    node: FakeNode, capsys: pytest.CaptureFixture[str]
-) -> None:
-    node.says("DELETE /admin/members/n3", status=204)
-    await remove([node.url], "n3", even_if_up=True, timeout_s=5)
-    (asked,) = node.asked
-    assert asked[:2] == ("DELETE", "/admin/members/n3")
-    assert asked[2].startswith("force=true")
-    assert "n3 is removed" in capsys.readouterr().out

@@ -1,0 +1,56 @@
+"""`dynamo remove`: removes a node from the cluster for good."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+import click
+
+from dynamo.bench.options import asks_nodes
+from dynamo.client.client import Client
+from dynamo.client.reports import checked
+from dynamo.core.moves.report import MoveStatus
+from dynamo.core.reports.wording import many
+from dynamo.errors import DynamoError
+
+STATUS_S_MAX: Final = 4.0
+TIMEOUT_S: Final = 10.0
+
+
+@click.command(epilog="\b\nExample:\n  dynamo remove n3")
+@asks_nodes
+@click.option("--force", is_flag=True, help="Also if it is up; data that only it has is lost.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.argument("node")
+def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
+    """Remove a node from the cluster for good.
+
+    Use this for a machine that is gone. Other nodes take over its partitions and copy them from the
+    remaining replicas. The name NODE cannot be used again: to serve again, the machine needs a new
+    node_id and an empty data directory.
+
+    This needs no majority. If keys are lost it only warns; `dynamo cluster change --dead` refuses.
+    """
+    asyncio.run(_warn_of_loss(urls, node))
+    if not yes:
+        click.confirm(f"Remove {node} for good?", abort=True)
+    asyncio.run(_remove(urls, node, even_if_up=force))
+    click.echo(f"{node} is removed; others take its part, and copy it from the replicas left")
+
+
+async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
+    """Warn if keys are lost when a node is removed, or if that is not known."""
+    try:
+        async with Client(urls, timeout_s=STATUS_S_MAX) as client:
+            shares = checked(await client.cluster(), MoveStatus).nodes
+    except DynamoError:
+        click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
+        return
+    if last := sum(share.last_copies for share in shares if share.node == node):
+        said = f"in {many(last, 'partition')}, {node} has the last replica of the keys"
+        click.echo(f"{said} with the lowest n_val: they are lost if it is removed", err=True)
+
+
+async def _remove(urls: Sequence[str], node: str, *, even_if_up: bool) -> None:
+    async with Client(urls, timeout_s=TIMEOUT_S) as client:
+        await client.remove(node, even_if_up=even_if_up)

@@ -1,0 +1,48 @@
+"""Requests, warnings and output of `dynamo remove`."""
+
+import asyncio
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.core.moves.report import status_of
+from tests.unit.core.moves.clusters import born, surveyed
+
+
+def says_status(node, survey):
+    node.reports("/admin/cluster", msgspec.to_builtins(status_of(survey)))
+
+
+async def removed(node, *options):
+    node.says("DELETE /admin/members/n4", status=204)
+    words = ["remove", "n4", *options, "--node", node.url]
+    done = await asyncio.to_thread(CliRunner().invoke, main, words, "n\n", catch_exceptions=False)
+    return done, any(method == "DELETE" for method, *_ in node.asked)
+
+
+@pytest.mark.parametrize("options", [(), ("--yes",)])
+@pytest.mark.parametrize(("n", "gone"), [(1, []), (3, ["n2", "n3"])])
+async def test_a_removal_tells_first_how_many_partitions_lose_keys(node, options, n, gone):
+    placement = born(4, n=n)
+    says_status(node, surveyed(placement, silent=["n4"], removed=gone))
+    done, is_removed = await removed(node, *options)
+    assert " 8 partitions" in done.stderr
+    assert is_removed == bool(options)
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+async def test_a_removal_without_a_loss_warns_only_if_that_is_not_known(node, is_known):
+    if is_known:
+        says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
+    done, is_removed = await removed(node, "--yes")
+    assert (done.exit_code, is_removed, not done.stderr) == (0, True, is_known)
+
+
+async def test_a_removal_is_asked_for_and_told(node):
+    done, _ = await removed(node, "--force", "--yes")
+    method, path, query, _ = node.asked[-1]
+    assert (method, path) == ("DELETE", "/admin/members/n4")
+    assert query.startswith("force=true")
+    assert "n4 is removed" in done.stdout
