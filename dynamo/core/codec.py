@@ -7,7 +7,9 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only those of live values (`Heads`)
-    value      u32 length of the head | head (msgpack: everything but the body) | body
+    value      u32 length of the head | head (msgpack) | state of a data type | body
+    head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
+               or has a state (level 2) has its instant and the state's length before `deleted`
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.
@@ -48,7 +50,7 @@ VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
 malformed head can claim: msgpack allocates the declared length of every nested array."""
 
-_MODIFIED_AT_MS_MAX = 2**53  # 285,000 years
+_TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # versions of contexts
 _CHECKSUM_BYTES = 4
@@ -68,21 +70,24 @@ _ENTRY_BYTES = _CLOCK_ENTRY.size
 # Texts hold header bytes decoded with surrogateescape.
 _TEXT_ERRORS: Final = "surrogateescape"
 _Pairs = tuple[tuple[str, str], ...]
-_Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool]
-_HEAD_TYPES = (str, str, tuple, tuple, tuple, int, bool)
+_ShortHead = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool]
+_Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, int | None, int, bool]
+_HEAD_TYPES = (
+    (str, str, tuple, tuple, tuple, int, int, int, bool),
+    (str, str, tuple, tuple, tuple, int, type(None), int, bool),
+)
+_SHORT_FIELDS = 7
+_LONG = 0x99  # the first byte of a head of 9 fields
 # One Packer for all values: creating one costs more than packing a head.
 _pack_head = msgpack.Packer(unicode_errors=_TEXT_ERRORS).pack
 # Most heads have valid UTF-8 and no entries. msgspec decodes and checks these in one call.
-_PlainHead = tuple[
-    str,
-    str,
-    tuple[()],
-    tuple[()],
-    tuple[()],
-    Annotated[int, msgspec.Meta(ge=0, le=_MODIFIED_AT_MS_MAX)],
-    bool,
-]
-_decode_plain_head: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(_PlainHead).decode
+_Number = Annotated[int, msgspec.Meta(ge=0, le=_TIME_MS_MAX)]
+_decode_plain_short: Callable[[bytes], _ShortHead] = msgspec.msgpack.Decoder(
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, bool]
+).decode
+_decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool]
+).decode
 _TRUE = 0xC3  # True in msgpack
 _length_at = _U32.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
@@ -282,7 +287,7 @@ def encode_value(value: Value) -> bytes:
     meta, links, indexes = value.meta, value.links, value.indexes
     if (meta or links or indexes) and max(map(len, (meta, links, indexes))) > VALUE_ENTRIES_MAX:
         raise BadRequest(f"more than {VALUE_ENTRIES_MAX} metadata entries, links or index entries")
-    head: _Head = (
+    head: tuple[object, ...] = (
         value.content_type,
         value.content_encoding,
         meta,
@@ -291,9 +296,12 @@ def encode_value(value: Value) -> bytes:
         value.modified_at_ms,
         value.deleted,
     )
+    state = value.datatype_state
+    if state or value.expires_at_ms is not None:
+        head = (*head[:-1], value.expires_at_ms, len(state), value.deleted)
     # Without the body: msgpack's buffer never shrinks, so it would keep the size of the largest.
     packed: bytes = _pack_head(head)
-    return b"".join((_U32.pack(len(packed)), packed, value.body))
+    return b"".join((_U32.pack(len(packed)), packed, state, value.body))
 
 
 def decode_value(data: bytes) -> Value:
@@ -303,34 +311,43 @@ def decode_value(data: bytes) -> Value:
         CodecError: not an encoded value.
     """
     try:
-        body_start = _U32_BYTES + _U32.unpack_from(data)[0]
+        head_end = _U32_BYTES + _length_at(data)[0]
     except struct.error as error:
         raise CodecError(f"an encoded value of {len(data)} bytes") from error
-    if body_start > len(data):
-        raise CodecError(f"the head of an encoded value ends at {body_start} of {len(data)} bytes")
-    content_type, content_encoding, meta, links, indexes, modified_at_ms, deleted = _decode_head(
-        data[_U32_BYTES:body_start]
+    content_type, encoding, meta, links, indexes, time_ms, expires_at_ms, state_bytes, deleted = (
+        _decode_head(data[_U32_BYTES:head_end])
     )
+    body_start = head_end + state_bytes
+    if body_start > len(data):
+        raise CodecError(f"the body of an encoded value begins at {body_start} of {len(data)}")
     return Value(
         body=data[body_start:],
         content_type=content_type,
-        content_encoding=content_encoding,
+        content_encoding=encoding,
         meta=meta,
         links=links,
         indexes=indexes,
-        modified_at_ms=modified_at_ms,
+        modified_at_ms=time_ms,
+        expires_at_ms=expires_at_ms,
+        datatype_state=data[head_end:body_start],
         deleted=deleted,
     )
 
 
 def _decode_head(data: bytes) -> _Head:
     try:
-        return _decode_plain_head(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        pass
+        if data[0] == _LONG:
+            return _decode_plain_long(data)
+        content_type, encoding, _, _, _, time_ms, deleted = _decode_plain_short(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, IndexError):
+        return _decode_any_head(data)
+    return content_type, encoding, (), (), (), time_ms, None, 0, deleted
+
+
+def _decode_any_head(data: bytes) -> _Head:
     try:
         # A head has no maps or extensions; the limits of 0 refuse them before they are built.
-        head: _Head = msgpack.unpackb(
+        fields = msgpack.unpackb(
             data,
             use_list=False,
             unicode_errors=_TEXT_ERRORS,
@@ -340,11 +357,15 @@ def _decode_head(data: bytes) -> _Head:
         )
     except ValueError as error:
         raise CodecError(f"the head of an encoded value is not msgpack: {error}") from error
-    if type(head) is not tuple or tuple(map(type, head)) != _HEAD_TYPES:
-        raise CodecError(f"not the fields of a value: {head!r:.80}")
-    _, _, meta, links, indexes, modified_at_ms, _ = head
-    if not 0 <= modified_at_ms <= _MODIFIED_AT_MS_MAX:
-        raise CodecError(f"the time of a value is out of its limits: {modified_at_ms}")
+    if type(fields) is tuple and len(fields) == _SHORT_FIELDS:
+        fields = (*fields[:-1], None, 0, fields[-1])
+    if type(fields) is not tuple or tuple(map(type, fields)) not in _HEAD_TYPES:
+        raise CodecError(f"not the fields of a value: {fields!r:.80}")
+    head: _Head = fields
+    _, _, meta, links, indexes, time_ms, expires_at_ms, state_bytes, _ = head
+    for number in (time_ms, expires_at_ms or 0, state_bytes):
+        if not 0 <= number <= _TIME_MS_MAX:
+            raise CodecError(f"a time or length of a value is out of its limits: {number}")
     if (
         (meta and not all(map(_is_pair, meta)))
         or (links and not all(map(_is_link, links)))

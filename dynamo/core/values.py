@@ -19,6 +19,9 @@ class Value:
         indexes: secondary index entries, as fields in lower case with their suffix and terms.
         modified_at_ms: the coordinator's wall clock at the write. Orders writes only in buckets
             with `last_write_wins` or `allow_mult=false`.
+        expires_at_ms: the cluster time from which it counts as deleted; None if never.
+        datatype_state: the encoded state of a data type; empty in plain objects. No client can
+            write it.
         deleted: this is a tombstone; the body and metadata are empty.
 
     Texts hold header bytes decoded with `surrogateescape`.
@@ -31,4 +34,10 @@ class Value:
     links: tuple[Link, ...] = ()
     indexes: tuple[tuple[str, str], ...] = ()
     modified_at_ms: int = 0
+    expires_at_ms: int | None = None
+    datatype_state: bytes = b""
     deleted: bool = False
+
+    def is_alive(self, now_ms: int) -> bool:
+        """Whether this is no tombstone and has not expired at this cluster time."""
+        return not self.deleted and (self.expires_at_ms is None or now_ms < self.expires_at_ms)

@@ -57,6 +57,8 @@ values = st.builds(
     content_type=texts,
     content_encoding=texts,
     meta=pairs,
+    expires_at_ms=st.none() | st.integers(0, 2**53),
+    datatype_state=st.binary(max_size=8),
     links=st.lists(st.tuples(names, names, names), max_size=3).map(tuple),
     indexes=pairs,
     modified_at_ms=st.integers(0, 2**53),
@@ -167,6 +169,19 @@ def test_the_bytes_of_a_value_never_change() -> None:
         b"\x91\x93\xc4\x01b\xc4\x01k\xc4\x01t\x91\x92\xa5f_int\xa11\x01\xc2"
     )
     assert encode_value(value) == len(head).to_bytes(4) + head + b"body"
+
+
+def test_the_bytes_of_a_value_of_level_2_never_change() -> None:
+    value = Value(
+        body=b"b", content_type="", modified_at_ms=1, expires_at_ms=2, datatype_state=b"s"
+    )
+    assert encode_value(value) == b"\0\0\0\x0a\x99\xa0\xa0\x90\x90\x90\x01\x02\x01\xc2sb"
+
+
+@pytest.mark.parametrize(("instant", "length"), [(-1, 0), ("1", 0), (2**60, 0), (1, -1), (1, 99)])
+def test_an_impossible_instant_or_length_of_a_state_is_refused(instant, length) -> None:
+    with pytest.raises(CodecError):
+        decode_value(value_bytes("", "", (), (), (), 0, instant, length, False))
 
 
 # -- any bytes -----------------------------------------------------------------------------------
