@@ -2,12 +2,18 @@
 
 All are below 32768: from there on the kernel takes the ports of outgoing connections, and one of
 these may take the port of a link or node just while that is down.
+
+For the same reason a process reserves a block of ports before it hands out any of them, so labs and
+tests can run side by side. It binds the UDP port with the block's first number: only one process
+can, it is in the way of no TCP server, and the kernel releases it when the process exits.
 """
 
+import os
 import random
 import socket
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from itertools import islice
 from typing import Final
 
 from chaos.errors import MeshError
@@ -15,20 +21,54 @@ from dynamo.local.cluster import RPC_PORT_OFFSET
 
 HOST: Final = "127.0.0.1"
 
-_LINKS: Final = range(10_000, 18_000)
-_NODES: Final = range(18_000, 31_000, 50)
+_LINK_BLOCKS: Final = range(10_000, 18_000, 100)
+_NODE_BLOCKS: Final = range(18_000, 31_000, 50)
 
-_TRIES: Final = 100
+_LINK_BLOCKS_MAX: Final = 20
+"""A cluster with all its links and probes takes about a hundred ports."""
 
-_REMEMBERED: Final = 2000
+_NODE_BLOCKS_MAX: Final = 12
+"""A cluster takes two."""
 
-_handed_out: Final[deque[int]] = deque(maxlen=_REMEMBERED)
-"""The last ones given are not given again: who got one may not listen on it yet. A cluster with all
-its links and probes takes about a hundred; those of clusters long gone may be used again."""
+
+class _Reservations:
+    """The blocks that this process reserved last. Older ones belong to clusters long gone."""
+
+    def __init__(self, blocks_max: int) -> None:
+        self._blocks_max = blocks_max
+        self._descriptors: deque[int] = deque()
+
+    def reserve(self, block: int) -> bool:
+        """Whether the block is reserved now, and was not before, by this process or another."""
+        with socket.socket(type=socket.SOCK_DGRAM) as lock:
+            try:
+                lock.bind((HOST, block))
+            except OSError:
+                return False
+            self._descriptors.append(lock.detach())
+        if len(self._descriptors) > self._blocks_max:
+            os.close(self._descriptors.popleft())
+        return True
+
+
+_of_links: Final = _Reservations(_LINK_BLOCKS_MAX)
+_of_nodes: Final = _Reservations(_NODE_BLOCKS_MAX)
+
+_unused: Final[deque[int]] = deque()
+"""What is left of the last block for links."""
+
+
+def _link_ports() -> Iterator[int]:
+    blocks = random.sample(_LINK_BLOCKS, len(_LINK_BLOCKS))
+    while _unused or blocks:
+        if _unused:
+            yield _unused.popleft()
+        elif _of_links.reserve(block := blocks.pop()):
+            _unused.extend(range(block, block + _LINK_BLOCKS.step))
 
 
 def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
-    """Ports that nobody listens on, in ascending order, drawn so that two labs rarely meet.
+    """Ports that nobody listens on and that nobody else is given, in ascending order.
 
     Args:
         count: how many.
@@ -37,14 +77,13 @@ def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
     Raises:
         MeshError: there are not so many.
     """
-    free: list[int] = []
-    for port in random.sample(_LINKS, len(_LINKS)):
-        if len(free) == count:
-            return tuple(sorted(free))
-        if port not in avoid and port not in _handed_out and is_free(port):
-            _handed_out.append(port)
-            free.append(port)
-    raise MeshError(f"no {count} free ports from {_LINKS.start} to {_LINKS.stop} on {HOST}")
+    usable = (port for port in _link_ports() if port not in avoid and is_free(port))
+    free = sorted(islice(usable, count))
+    if len(free) < count:
+        raise MeshError(
+            f"no {count} free ports from {_LINK_BLOCKS.start} to {_LINK_BLOCKS.stop} on {HOST}"
+        )
+    return tuple(free)
 
 
 def free_base_port(nodes: int) -> int:
@@ -53,11 +92,14 @@ def free_base_port(nodes: int) -> int:
     Raises:
         MeshError: there is none.
     """
-    for base_port in random.sample(_NODES, _TRIES):
-        ports = (base_port + i + offset for i in range(nodes) for offset in (0, RPC_PORT_OFFSET))
-        if all(map(is_free, ports)):
+    for base_port in random.sample(_NODE_BLOCKS, len(_NODE_BLOCKS)):
+        ports = [base_port + i + offset for i in range(nodes) for offset in (0, RPC_PORT_OFFSET)]
+        blocks = {port - port % _NODE_BLOCKS.step for port in ports}
+        if all(map(is_free, ports)) and all(map(_of_nodes.reserve, blocks)):
             return base_port
-    raise MeshError(f"no {nodes} free ports in a row from {_NODES.start} to {_NODES.stop}")
+    raise MeshError(
+        f"no {nodes} free ports in a row from {_NODE_BLOCKS.start} to {_NODE_BLOCKS.stop}"
+    )
 
 
 def is_free(port: int) -> bool:

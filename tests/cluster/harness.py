@@ -2,42 +2,19 @@
 
 import asyncio
 import os
-import random
 import re
 import signal
-import socket
 import sys
 import tarfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from dynamo.local.cluster import RPC_PORT_OFFSET
+from chaos.host.ports import free_base_port as free_base_port
+from chaos.host.ports import is_free as is_free
 
 START_S_MAX = 60.0
 """Several interpreters start at once on a machine that may be busy with other tests."""
-
-
-def free_base_port(nodes: int) -> int:
-    """A base port whose block, and the block for the peers above it, nobody listens on.
-
-    Below 32768: the kernel takes the ports of outgoing connections from there on.
-    """
-    for base_port in random.sample(range(18000, 31000, 50), 100):
-        ports = [base_port + i + offset for i in range(nodes) for offset in (0, RPC_PORT_OFFSET)]
-        if all(map(is_free, ports)):
-            return base_port
-    raise AssertionError("no free ports")
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
 
 
 def is_alive(pid: int) -> bool:

@@ -1,6 +1,8 @@
 """Ports that nobody listens on."""
 
 import socket
+import subprocess
+import sys
 from itertools import pairwise
 
 import pytest
@@ -42,3 +44,14 @@ def test_ports_of_clusters_long_gone_are_given_again(monkeypatch: pytest.MonkeyP
     given = [free_ports(500) for _ in range(40)]
     for first, second in pairwise(given):
         assert not set(first) & set(second), "who got these may not listen yet"
+
+
+def test_another_process_is_given_other_ports_though_nobody_listens_on_ours():
+    base_port = free_base_port(3)
+    ours = {*free_ports(100), base_port, base_port + 1000}
+    program = (
+        "from chaos.host.ports import *\n"
+        "for _ in range(400): print(*free_ports(100), base := free_base_port(3), base + 1000)"
+    )
+    said = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+    assert not ours & set(map(int, said.split()))
