@@ -1,25 +1,104 @@
-"""Settings of the whole test run."""
+"""The three tiers of tests, and what makes a run repeat. CONTRIBUTING.md describes both."""
 
+import gc
+import math
+import sys
+import time
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
+
+from tests.search import SEARCH
+
+TESTS = Path(__file__).parent
+
+QUICK_FOLDERS = ("unit", "paper", "simulation")
+"""Their tests are quick unless marked `slow`. Tests elsewhere are quick only if marked `quick`."""
+
+USUAL_SHARE_OF_SEEDS = 1 / 4
+"""Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
 
 # How long an example takes says more about the machine than about the code.
-settings.register_profile("fresh", deadline=None, derandomize=False)
-settings.register_profile("dynamo", deadline=None, derandomize=True)
-settings.load_profile("dynamo")
-
-_OF_PROCESSES = ("chaos", "cluster", "conformance", "console")
+settings.register_profile("thorough", deadline=None, print_blob=True, derandomize=False)
+settings.register_profile("usual", deadline=None, print_blob=True, derandomize=True)
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """With several workers (`-n 2`), one has all tests of real processes, one after the other.
+def pytest_addoption(parser):
+    group = parser.getgroup("dynamo")
+    group.addoption(
+        "--thorough",
+        action="store_true",
+        help="run all tests, with fresh seeds and at their large sizes",
+    )
+    group.addoption("--seed", type=int, help="replay this seed of the swarm or of a fuzzer")
 
-    They listen on ports, kill, and wait for others to notice; two at a time would be in each
-    other's way. The other workers compute meanwhile.
+
+def pytest_configure(config):
+    asked = config.option
+    SEARCH.is_thorough = asked.thorough
+    if asked.seed is not None:
+        SEARCH.seed = asked.seed
+    elif asked.thorough:
+        SEARCH.seed = int(time.time()) * 1000
+    settings.load_profile("thorough" if asked.thorough else "usual")
+    if not asked.thorough:
+        _draw_no_constants_from_modules(config)
+    if not (asked.thorough or asked.file_or_dir or asked.markexpr or asked.keyword):
+        asked.markexpr = "quick"
+
+
+def _draw_no_constants_from_modules(config):
+    """Hypothesis mixes in the literals of all loaded modules, and has no setting against it.
+
+    The examples of a test would depend on which other tests are collected.
     """
-    here = Path(__file__).parent
+    if hasattr(providers, "_get_local_constants"):  # early releases draw none
+        patch = pytest.MonkeyPatch()
+        patch.setattr(providers, "_get_local_constants", lambda: providers._local_constants)
+        config.add_cleanup(patch.undo)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` looks at the markers
+def pytest_collection_modifyitems(config, items):
+    kept, left_out = [], []
     for item in items:
-        if item.path.relative_to(here).parts[0] in _OF_PROCESSES:
-            item.add_marker(pytest.mark.xdist_group("processes"))
+        markers = {marker.name for marker in item.iter_markers()}
+        folder = item.path.relative_to(TESTS).parts[0]
+        is_thorough = "thorough" in markers or (folder == "simulation" and _is_further_seed(item))
+        if is_thorough:
+            item.add_marker("thorough")
+        elif folder in QUICK_FOLDERS and "slow" not in markers:
+            item.add_marker("quick")
+        if "linux" in markers and sys.platform != "linux":
+            item.add_marker(pytest.mark.skip(reason="needs Linux"))
+        (left_out if is_thorough and not SEARCH.is_thorough else kept).append(item)
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = kept
+
+
+def _is_further_seed(item):
+    for marker in item.iter_markers("parametrize"):
+        match marker.args:
+            case ("seed", range() as seeds):
+                usual = seeds[: math.ceil(len(seeds) * USUAL_SHARE_OF_SEEDS)]
+                return item.callspec.params["seed"] not in usual
+    return False
+
+
+def pytest_collection_finish():
+    gc.freeze()  # else every full garbage collection walks through thousands of collected tests
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if SEARCH.is_thorough:
+        return
+    if config.option.markexpr == "quick":
+        terminalreporter.write_line(
+            "Left out: slow simulations, most tests of real processes, the console, the fuzzers"
+            " and the chaos lab. Run them with .ci/run, or name a folder: pytest tests/cluster"
+        )
+    terminalreporter.write_line(
+        "Left out: further seeds and long searches. Run them with pytest --thorough"
+    )

@@ -110,7 +110,12 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
 
 
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if _trials(page)], ids=lambda page: page.name
+    "page",
+    [
+        pytest.param(page, id=page.name, marks=[pytest.mark.quick] if page == README else [])
+        for page in PAGES
+        if _trials(page)
+    ],
 )
 async def test_commands_print_what_the_page_shows(page: Path, tmp_path: Path) -> None:
     base_port = free_base_port(3)
@@ -173,8 +178,6 @@ def test_readme_states_one_command_that_starts_a_cluster_and_one_that_tests() ->
     (tests,) = re.findall(
         r"^<!-- test command -->\n```sh\n(.*?)^```\n", README.read_text(), re.M | re.S
     )
-    assert tests.strip().endswith(
-        ".venv/bin/pytest -n 2 -m 'not chaos' && .venv/bin/pytest -m chaos"
-    )
+    assert tests.strip().endswith(".venv/bin/pytest -n 2")
     starts = re.findall(r"^python3 -m venv .*dynamo up$", README.read_text(), re.M)
     assert len(starts) == 1

@@ -1,4 +1,4 @@
-"""The swarm in the test run: fresh seeds, and what they must come upon."""
+"""The swarm in the test run: a few seeds, many fresh ones, and what they must come upon."""
 
 import os
 import subprocess
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.search import SEARCH
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
@@ -37,6 +38,10 @@ SOMETIMES = (
 )
 """What has to happen in each run of the swarm: one that never gets there proves nothing."""
 
+FEW_SEEDS = 3
+
+FRESH_CPU_S = 300.0
+
 FURTHER_SEEDS_MAX = 100
 """Troubles apart, the rarest of these happens in one seed of eight."""
 
@@ -57,51 +62,52 @@ def next_with_a_chance(after: int, wanted: set[str]) -> int:
     pytest.fail(f"never drawn: {sorted(kinds)}")
 
 
-def test_the_seed_that_is_asked_for_holds(seed: int | None) -> None:
-    if seed is None:
-        pytest.skip("no seed is asked for")
-    check_holds(seed)
+def pytest_generate_tests(metafunc):
+    if "swarm_seed" in metafunc.fixturenames:
+        asked = metafunc.config.option.seed
+        metafunc.parametrize("swarm_seed", range(FEW_SEEDS) if asked is None else [asked])
 
 
-def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(
-    seed: int | None, first_seed: int, swarm_cpu_s: float, capsys: pytest.CaptureFixture[str]
-) -> None:
-    if seed is not None:
-        pytest.skip("one seed is replayed")
-    campaign = Campaign(first_seed=first_seed)
-    campaign.run(swarm_cpu_s, trace=True)
+def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(swarm_seed):
+    check_holds(swarm_seed)
+
+
+@pytest.mark.slow
+def test_the_rules_hold_in_every_kind_of_trouble():
+    never, last = set(SOMETIMES), FEW_SEEDS
+    for _ in range(FURTHER_SEEDS_MAX):
+        last = next_with_a_chance(last, never)
+        never -= {name for name, count in check_holds(last).seen.items() if count}
+        if not never:
+            return
+    pytest.fail(f"never happened: {sorted(never)}")
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(10 * FRESH_CPU_S)
+def test_the_rules_hold_for_fresh_seeds(capsys):
+    campaign = Campaign(first_seed=SEARCH.seed)
+    campaign.run(FRESH_CPU_S, trace=True)
     with capsys.disabled():
         sys.stdout.write(f"\n{campaign}\n")
     assert not campaign.failures, "\n\n".join(campaign.failures)
-    never = {name for name in SOMETIMES if not campaign.seen[name]}
-    last = first_seed + campaign.seeds - 1
-    for _ in range(FURTHER_SEEDS_MAX):
-        if not never:
-            break
-        last = next_with_a_chance(last, never)
-        never -= {name for name, count in check_holds(last).seen.items() if count}
-    assert not never, f"never happened: {sorted(never)}"
 
 
-@pytest.mark.parametrize("seed", ["3", "8"])
-def test_the_same_seed_gives_the_same_trace_whatever_python_hashes(seed: str) -> None:
-    digests = set()
-    for hash_seed in ("1", "2"):
-        finished = subprocess.run(
-            [sys.executable, "-m", "tests.simulation.swarm", "--seed", seed],
-            cwd=Path(__file__).parents[2],
-            env={**os.environ, "PYTHONHASHSEED": hash_seed},
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=True,
-        )
-        digests.add(finished.stdout)
-    assert len(digests) == 1
+def digest_of(seed: int, *, hash_seed: int) -> str:
+    return subprocess.run(
+        [sys.executable, "-m", "tests.simulation.swarm", "--seed", str(seed)],
+        cwd=Path(__file__).parents[2],
+        env={**os.environ, "PYTHONHASHSEED": str(hash_seed)},
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=True,
+    ).stdout
 
 
-def test_another_seed_gives_another_trace() -> None:
-    assert run(1).digest != run(2).digest
+@pytest.mark.slow
+def test_the_seed_decides_the_trace_whatever_python_hashes():
+    assert digest_of(3, hash_seed=1) == digest_of(3, hash_seed=2) != digest_of(8, hash_seed=1)
 
 
 def test_what_a_seed_draws_can_be_had() -> None:

@@ -41,7 +41,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.support.workload import CHANGING, Client
 from tests.simulation.support.world import World, until
 
-REPLAY = "python -m pytest tests/simulation/test_swarm.py --seed {seed}"
+REPLAY = "python -m pytest tests/simulation/test_swarm.py -k acknowledged --seed {seed}"
 
 QUIET_S_MAX = 120.0
 """How long replicas may take to be equal again when all is well, with nobody reading."""
