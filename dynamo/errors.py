@@ -16,6 +16,7 @@
     |   `-- Corrupted            a record does not match its checksum
     `-- RequestError             a client's request was not done
         |-- BadRequest           the request is invalid (definite)
+        |-- LevelTooLow          it needs a higher level of the cluster (definite)
         |-- NotReady             this node does not serve yet (definite)
         |-- PlacementPassed      a replica knows a newer placement of the key (definite)
         |-- PlacementAhead       a replica does not know the placement yet (definite)
@@ -139,6 +140,12 @@ class RequestError(DynamoError):
 
 class BadRequest(RequestError):
     """The request is invalid."""
+
+    definite = True
+
+
+class LevelTooLow(RequestError):
+    """The request needs a higher level than the cluster has, or than one of its nodes knows."""
 
     definite = True
 

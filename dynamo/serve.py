@@ -202,6 +202,7 @@ async def _node(settings: Settings, directory: DataDirectory) -> Node:
             settings.node,
             engine=engine,
             lineage=directory.lineage,
+            level_lock=directory,
             wire=TcpWire(),
             rng=random.Random(),
             wall_ms=_wall_clock(settings.node.clock_offset_s),

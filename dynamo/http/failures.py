@@ -1,6 +1,7 @@
 """Translates the store's errors into HTTP answers. Pure.
 
     BadRequest            400    the request is wrong
+    LevelTooLow           409    the cluster has to be upgraded first
     NotReady              503    this node has not joined yet
     Overloaded            503    a limit was reached
     QuorumError           503    too few replicas
@@ -18,7 +19,14 @@ it is known, and say whether the write may still take effect.
 
 from typing import Final
 
-from dynamo.errors import BadRequest, CodecError, DynamoError, QuorumError, RequestError
+from dynamo.errors import (
+    BadRequest,
+    CodecError,
+    DynamoError,
+    LevelTooLow,
+    QuorumError,
+    RequestError,
+)
 from dynamo.http.reply import HTML, RETRY, Reply, receipt_line, text
 
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
@@ -34,6 +42,8 @@ def reply_to(error: DynamoError, method: str) -> Reply:
         said += f"{error.reason}\n"
     if isinstance(error, BadRequest) and error.definite:
         return text(400, said)
+    if isinstance(error, LevelTooLow):
+        return failed(method, text(409, said), error)
     if isinstance(error, RequestError):
         reply = text(503, said)
         if isinstance(error, QuorumError) and error.what in _UNTYPED and method == "DELETE":

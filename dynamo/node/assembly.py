@@ -31,6 +31,7 @@ from dynamo.node.membership.joining import Joining
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
+from dynamo.node.membership.upgrade import Upgrade
 from dynamo.node.part import Part
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
@@ -54,6 +55,7 @@ from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore, begin
 from dynamo.storage.engine import Engine
+from dynamo.storage.level_lock import LevelLock
 
 TASKS_MAX = 10_000
 """Limits the work that peers can cause at the same time, mostly forwarded writes."""
@@ -76,6 +78,7 @@ class Assembly(ABC):
         operations: reports about this node, for operators.
         reports: those about the whole cluster.
         removal: removes other nodes.
+        upgrade: raises the level of the cluster.
         plans: changes the members.
         elasticity: this node's part in moves of partitions.
         maintenance: the background jobs.
@@ -95,11 +98,13 @@ class Assembly(ABC):
         *,
         engine: Engine,
         lineage: LineageStore,
+        level_lock: LevelLock,
         wire: Wire,
         rng: random.Random,
         wall_ms: Callable[[], int],
         stopwatch_s: Callable[[], float] | None,
         frame_bytes_max: int,
+        level_max: int,
     ) -> None:
         require_agreement(cluster, config)
         self._loop = asyncio.get_running_loop()
@@ -126,6 +131,15 @@ class Assembly(ABC):
         self.dispatch = Dispatch(self.view, self._epochs, self._transfer, self._own)
         self._send = self.dispatch.send
         publisher = Publisher(self.view, self._memory, self.links.gossip)
+        self.upgrade = Upgrade(
+            self.view,
+            level_lock,
+            self.links.instances,
+            self._send,
+            publisher,
+            seeds=self.links.seeds.keys(),
+            level_max=level_max,
+        )
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
         self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
@@ -153,6 +167,7 @@ class Assembly(ABC):
             self.links,
             self._epochs,
             *self.elasticity.parts,
+            self.upgrade,
             self.forwarded,
             self.listing,
             self.bucket_types,
@@ -222,6 +237,7 @@ class Assembly(ABC):
             self.config,
             self._lineage,
             handle=lambda *request: self.dispatch.handle(*request),
+            program=lambda: self.upgrade.program(),
             frame_bytes_max=frame_bytes_max,
         )
 
@@ -268,6 +284,7 @@ class Assembly(ABC):
             self.config,
             requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
             take_writes=self.replica.take_writes,
+            on_founding=self.upgrade.found,
         )
 
     def _make_joining(self) -> Joining:

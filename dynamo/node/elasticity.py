@@ -8,7 +8,7 @@ copying, leaving     this node's own part in a move
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -64,6 +64,7 @@ class Elasticity:
         *,
         requests_at_work: Callable[[], int],
         take_writes: Callable[[bool], None],
+        on_founding: Callable[[int], Awaitable[None]],
     ) -> None:
         self._view = view
         self._engine = engine
@@ -71,6 +72,7 @@ class Elasticity:
         self._publisher = publisher
         self._wall_ms = wall_ms
         self._config = config
+        self._on_founding = on_founding
         self._founding_tries = 0
         pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
         self.voter = Voter(view, engine, rng, disk_was_lost=stores.refill.disk_was_lost)
@@ -142,6 +144,9 @@ class Elasticity:
         is_complete = self.voter.id and view.peers() <= members.keys()
         if view.me in members and (is_complete or self._founding_tries > FOUNDING_TRIES):
             born_ms = max(self._wall_ms(), 1)
+            await self._on_founding(born_ms)
+            if view.ring.placement or view.facts.get(NAME):
+                return
             placement = founded(members, view.ring.partitions, view.n_vals.now, born_ms)
             with suppress(OutcomeUnknown):
                 await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_name
 from dynamo.errors import (
     CodecError,
@@ -24,6 +25,7 @@ from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
+from dynamo.storage.level_lock import LevelLock
 
 log = logging.getLogger(__name__)
 
@@ -46,11 +48,13 @@ class Node(Assembly):
         *,
         engine: Engine,
         lineage: LineageStore,
+        level_lock: LevelLock,
         wire: Wire,
         rng: random.Random,
         wall_ms: Callable[[], int],
         stopwatch_s: Callable[[], float] | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
+        level_max: int = LEVEL_MAX,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -59,6 +63,7 @@ class Node(Assembly):
             config: the settings of this node.
             engine: the disk.
             lineage: the file on the disk that identifies its data.
+            level_lock: locks older programs out of the disk.
             wire: the network.
             rng: the source of all randomness.
             wall_ms: the wall clock.
@@ -66,6 +71,7 @@ class Node(Assembly):
                 resolution of milliseconds.
             frame_bytes_max: maximum size of a message between nodes, the same on all nodes.
                 Simulations use a small one, so that small values count as large.
+            level_max: the highest level that it knows. Simulations lower it for an older program.
 
         Raises:
             ConfigError: a bucket property in the settings is wrong, or a time is out of bounds.
@@ -77,11 +83,13 @@ class Node(Assembly):
             config,
             engine=engine,
             lineage=lineage,
+            level_lock=level_lock,
             wire=wire,
             rng=rng,
             wall_ms=wall_ms,
             stopwatch_s=stopwatch_s,
             frame_bytes_max=frame_bytes_max,
+            level_max=level_max,
         )
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None

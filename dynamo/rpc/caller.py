@@ -116,6 +116,7 @@ class Caller(Connection):
         self._room_bytes = owner.limits.write_buffer_bytes_max
         self._hello_s = 0.0
         self._peer_stops = False
+        self._level_max = 1
         self._claim: Claim | None = None
 
     # -- handshake --
@@ -149,6 +150,7 @@ class Caller(Connection):
                 f" its name at {process.address}"
             )
         self._claim = claim
+        self._level_max = process.program.can
 
     def protocol_broken(self, error: ProtocolError) -> None:
         self._end_handshake(
@@ -168,10 +170,11 @@ class Caller(Connection):
             self._ended
             or self._peer_stops
             or timeout_s <= 0
+            or request.level > self._level_max
             or len(self._calls) >= self._calls_max
             or (self._outbox_bytes >= self._room_bytes and self._is_full())
         ):
-            self._loop.call_soon(self._deliver, on_reply, self._obstacle(timeout_s))
+            self._loop.call_soon(self._deliver, on_reply, self._obstacle(request, timeout_s))
             return
         call_id = self._last_id + 1
         now_s = self._loop.time()
@@ -208,13 +211,15 @@ class Caller(Connection):
             waiting_bytes = self._transport.get_write_buffer_size()
             self._room_bytes = self._caller_owner.limits.write_buffer_bytes_max - waiting_bytes
 
-    def _obstacle(self, timeout_s: float) -> PeerError | RequestError:
+    def _obstacle(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:
             return PeerUnreachable(f"the connection to {self.node} has ended")
         if self._peer_stops:
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"no time was left to ask {self.node}")
+        if request.level > self._level_max:  # it would close the connection
+            return PeerUnreachable(f"{self.node} runs an older program")
         return Overloaded(
             f"{len(self._calls)} calls to {self.node} are unanswered,"
             f" {self._outbox_bytes + self._transport_bytes()} bytes unread"

@@ -1,16 +1,17 @@
 """The handshake, in which two nodes identify themselves and the listener accepts or refuses.
 
     dialler    [version, cluster, cluster fingerprint, own node id, wanted node id,
-                own start, own address, own originals, last known start of the wanted node, ...]
+                own start, own address, own originals, last known start of the wanted node, extras]
     listener   [version, true, own node id, own start, own address,
-                last known start of the dialler, ...]
+                last known start of the dialler, extras]
                [version, false, reason, whether trying again is pointless,
                 address of another process with the dialler's node id,
                 last known start of the dialler, ...]
 
 Each is the first frame of its direction. The version and the first three parts of an answer never
-change place, so that any two versions can tell each other why they cannot talk. New parts go to the
-end. A reason names both nodes, because both log it.
+change place, so that any two versions can tell each other why they cannot talk. Whatever is new
+goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
+`Program`. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a copy of a data directory
 from its original (`core/cluster/lineage.py`): each side sends the last start that it knows of the
@@ -26,6 +27,7 @@ from typing import NamedTuple
 import msgpack
 
 from dynamo.config import BUCKET_SETTINGS
+from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage, is_of_original
 from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.ids import NodeId, is_node_id
@@ -56,6 +58,7 @@ class Identity:
         lineage: the lineage of its data directory; the last start is that of this process.
         address: where peers reach it.
         record_of: returns the record that it has of a node.
+        program: returns its version and levels.
     """
 
     node_id: NodeId
@@ -64,6 +67,7 @@ class Identity:
     lineage: Lineage
     address: str
     record_of: Callable[[NodeId], MemberRecord | None]
+    program: Callable[[], Program] = Program
 
     def last_start_of(self, node: NodeId) -> bytes:
         """The last start that this node knows of another; empty if unknown."""
@@ -76,6 +80,7 @@ class Process(NamedTuple):
 
     start: bytes
     address: str
+    program: Program = Program()
 
 
 class Judgement(NamedTuple):
@@ -100,7 +105,7 @@ def hello(me: Identity, wanted: NodeId) -> bytes:
     """The dialler's frame."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
-    return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data)))
+    return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, _extras(me))))
 
 
 def judge(me: Identity, body: Body) -> Judgement:
@@ -127,7 +132,7 @@ def judge(me: Identity, body: Body) -> Judgement:
             str(address),
             [*originals],
             bytes(my_start),
-            *_,
+            *more,
         ]:
             pass
         case _:
@@ -150,7 +155,35 @@ def judge(me: Identity, body: Body) -> Judgement:
         return Judgement(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
-    return Judgement(node, "", process=Process(start, _printable(address)))
+    program = _program_in(more)
+    if refusal := _level_refusal(me, node, program):
+        return Judgement(node, refusal, incompatible=True)
+    return Judgement(node, "", process=Process(start, _printable(address), program))
+
+
+def _extras(me: Identity) -> dict[str, object]:
+    return me.program()._asdict()
+
+
+def _program_in(more: list[object]) -> Program:
+    """The program that the last parts of a hello or welcome name."""
+    match more:
+        case [{"version": str(version), "can": int(can), "at": int(at)}, *_] if 0 < at <= can:
+            return Program(_printable(version), can, at)
+    return Program()
+
+
+def _level_refusal(me: Identity, node: NodeId, program: Program) -> str:
+    """Why one of two nodes is too old for the other; "" if neither is."""
+    (old, old_node), (new, new_node) = sorted(
+        [(program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
+    )
+    if new.at <= old.can:
+        return ""
+    return (
+        f"{old_node} runs version {old.version}, and {new_node} was upgraded to level {new.at}:"
+        f" install version {new.version} on {old_node}"
+    )
 
 
 def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> Judgement:
@@ -190,7 +223,7 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
 def welcome(me: Identity, last_start: bytes = b"") -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
-    return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start)))
+    return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, _extras(me))))
 
 
 def refuse(
@@ -232,8 +265,11 @@ def check_answer(me: Identity, body: Body, wanted: NodeId) -> Process:
     if me.lineage.lacks(my_start):
         raise HandshakeRefused(_other_data_refusal(me.node_id, known_by=wanted), outdated=outdated)
     match more:
-        case [bytes(start), str(address), bytes(), *_]:
-            return Process(start, _printable(address))
+        case [bytes(start), str(address), bytes(), *extras]:
+            program = _program_in(extras)
+            if refusal := _level_refusal(me, wanted, program):
+                raise HandshakeRefused(refusal, incompatible=True)
+            return Process(start, _printable(address), program)
     raise ProtocolError("a welcome has six parts")
 
 

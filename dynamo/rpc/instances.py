@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
+from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import Process
 
@@ -39,10 +40,12 @@ class Instances:
 
     Attributes:
         silence_s: a process that was silent for this long loses its claim.
+        on_enter: called with the program of each connection that is accepted, before it is used.
     """
 
     def __init__(self, silence_s: float) -> None:
         self.silence_s = silence_s
+        self.on_enter: list[Callable[[Program], None]] = []
         self._claims: dict[NodeId, dict[Claim, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
 
@@ -64,8 +67,21 @@ class Instances:
                 return other
         for other in others:
             other.end()
-        known[claim] = None
+        self._claims.setdefault(claim.node, known)[claim] = None
+        for entered in self.on_enter:
+            entered(claim.process.program)
         return None
+
+    def program_of(self, node: NodeId) -> Program | None:
+        """The program of a node, as of its last handshake; None without a connection."""
+        claims = self._claims.get(node)
+        return next(reversed(claims)).process.program if claims else None
+
+    def end_below(self, level: int) -> None:
+        """End the connections of programs that do not know a level."""
+        for claim in [claim for claims in self._claims.values() for claim in claims]:
+            if claim.process.program.can < level:
+                claim.end()
 
     def leave(self, claim: Claim) -> None:
         """Remove the claim of a connection that ended."""

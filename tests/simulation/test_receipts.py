@@ -15,7 +15,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.node import Node
 from dynamo.node.requests.tracing import Trace
-from dynamo.rpc.failures import TEXT_CHARS_MAX
+from dynamo.rpc.failures import TEXT_CHARS_MAX, to_error
 from dynamo.rpc.messages.base import Failed, Reply, Request
 from dynamo.rpc.messages.replicas import ForwardPut, PutDone, ReplicaPut
 from tests.simulation.support.asking import key_of, put
@@ -109,7 +109,10 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
 
     async def lied_to(to: NodeId, request: Request, timeout_s: float) -> Reply:
         reply = await call(to, request, timeout_s)
-        return garbled(reply) if isinstance(request, ForwardPut) else reply
+        reply = garbled(reply) if isinstance(request, ForwardPut) else reply
+        if isinstance(reply, Failed):
+            raise to_error(reply)
+        return reply
 
     peers.call = lied_to  # type: ignore[method-assign, assignment]
     return node.view.me, key

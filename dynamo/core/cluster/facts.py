@@ -35,8 +35,7 @@ class Fact(NamedTuple):
     """One named record.
 
     Attributes:
-        name: the first byte is the kind (`MEMBER`, `PLACEMENT`, `PROPERTIES`, `TYPE`), the rest
-            names the subject.
+        name: the first byte is the kind (such as `MEMBER`), the rest names the subject.
         version: compared as bytes; higher is newer.
         body: the content, in the encoding of its kind. Between equal versions, which only a lost
             disk can cause, the greater body wins, so that all nodes choose the same.
@@ -54,6 +53,7 @@ A join is commutative, associative and idempotent, and equal results have equal 
 `CodecError`.
 """
 
+LEVEL = b"l"
 MEMBER = b"m"
 PLACEMENT = b"r"
 PROPERTIES = b"p"

@@ -11,7 +11,8 @@ from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.facts import MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact, FactBook
+from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact, FactBook
+from dynamo.core.cluster.levels import decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
     Membership,
@@ -25,7 +26,8 @@ from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
-from dynamo.errors import CodecError, NotReady, Overloaded
+from dynamo.errors import CodecError, LevelTooLow, NotReady, Overloaded
+from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
 
@@ -52,6 +54,7 @@ class ClusterView:
         facts: all facts, from gossip and from this node.
         membership: the member records among them.
         properties: the bucket types and bucket properties among them.
+        level: limits what this node makes, never what it takes (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
         on_change: called after a new fact was learnt, with the merged fact.
@@ -64,6 +67,7 @@ class ClusterView:
         self.facts = FactBook(joins={PROPERTIES: join_changes})
         self.membership = Membership()
         self.properties = properties
+        self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
         self.on_change: list[Callable[[Fact], None]] = []
@@ -85,7 +89,7 @@ class ClusterView:
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT))
+        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, LEVEL))
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -100,6 +104,9 @@ class ClusterView:
             self.facts.replace(fact)
             self.properties.apply(news)
             self._n_vals = self._overrides = None
+        elif kind == LEVEL:
+            self.level = decode_level(fact)
+            self.facts.replace(fact)
         else:
             # Unknown kinds come from newer versions. They are passed on, for rolling upgrades.
             self.facts.replace(fact)
@@ -109,6 +116,18 @@ class ClusterView:
             except Exception:  # the fact is learnt already, and the other callbacks need it too
                 log.exception("a callback for a new fact failed", extra={"fact": repr(fact.name)})
         return True
+
+    def require_level(self, level: int, feature: str) -> None:
+        """Check that the cluster's level allows a feature, such as "expiry".
+
+        Raises:
+            LevelTooLow: it does not.
+        """
+        if self.level < level:
+            raise LevelTooLow(
+                f"{feature} needs level {level}, and this cluster is at level {self.level}: when"
+                f" all nodes run version {VERSION}, run `dynamo cluster upgrade`"
+            )
 
     def _check_placement(self, placement: Placement) -> None:
         if len(placement.replicas) != self.ring.partitions:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.cluster.detector import Detector
+from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Address, NodeId
@@ -58,6 +59,7 @@ class Links(Part):
         lineage: Lineage,
         *,
         handle: Handle,
+        program: Callable[[], Program],
         frame_bytes_max: int,
     ) -> None:
         """Dial no node yet. `handle` answers the requests of others."""
@@ -73,6 +75,7 @@ class Links(Part):
             lineage=lineage,
             address=str(config.advertised_rpc),
             record_of=view.membership.get,
+            program=program,
         )
         self.instances = Instances(silence_s=self._silence_s(1))
         self.peers = Peers(

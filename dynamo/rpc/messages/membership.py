@@ -1,4 +1,4 @@
-"""Heartbeats, gossip, and the activation of bucket types."""
+"""Heartbeats, gossip, the activation of bucket types, and upgrades."""
 
 from dynamo.rpc.messages.base import Done, Fence, Items, Reply, Request, reply, request
 
@@ -68,3 +68,21 @@ class ConfirmType(Request[TypeHeld]):
     """
 
     fact: bytes
+
+
+@reply(113)
+class Prepared(Reply):
+    """The node is prepared for a level, durably.
+
+    Attributes:
+        members: all nodes that it knows and that are not removed.
+    """
+
+    members: Items[str]
+
+
+@request(49, fence=Fence.NONE, is_write=True, level=2)
+class PrepareLevel(Request[Prepared]):
+    """Asks the peer to lock out programs that do not know a level."""
+
+    level_wanted: int

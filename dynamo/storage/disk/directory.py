@@ -31,11 +31,14 @@ from dynamo.storage.disk.migration import move_hints
 
 log = logging.getLogger(__name__)
 
-FORMAT_VERSION: Final = 6
+FORMAT_OF_LEVEL: Final = {1: 6, 2: 7}
+"""A directory has the format of level 1 until its cluster is upgraded (`docs/formats.md`)."""
+
+FORMAT_VERSION: Final = FORMAT_OF_LEVEL[1]
+"""The format of new directories, and what `migrate` makes of older ones."""
 
 _WITHOUT_LINEAGE: Final = 2
-_READABLE: Final = (_WITHOUT_LINEAGE, 3, 4, 5, FORMAT_VERSION)
-"""What `migrate` makes today's format of (`docs/formats.md`)."""
+_READABLE: Final = (_WITHOUT_LINEAGE, 3, 4, 5, *FORMAT_OF_LEVEL.values())
 
 _WHAT: Final = "data of a dynamo node"
 FORMAT_FILE: Final = "format.json"
@@ -76,10 +79,10 @@ class DataDirectory:
         except OSError as error:
             raise StartupError(_obstacle(path, error)) from error
         try:
-            self._format = _found_format(path, owner)
-            if self._format is None:
-                _write_format(path, owner)
-                self._format = FORMAT_VERSION
+            found = _found_format(path, owner)
+            self._format = found or FORMAT_VERSION
+            if found is None:
+                _write_format(path, owner, FORMAT_VERSION)
             _make_directory(self.engine_path)
         except OSError as error:
             self.close()
@@ -104,10 +107,10 @@ class DataDirectory:
         try:
             if self._format == _WITHOUT_LINEAGE and self.lineage.read() is None:
                 self.lineage.write(OF_FORMAT_2)
-            if self._format != FORMAT_VERSION:
+            if self._format < FORMAT_VERSION:
                 log.info("converting data", extra={"format": self._format, "to": FORMAT_VERSION})
                 reserve.release(self.engine_path)
-                _write_format(self.path, self._owner)
+                _write_format(self.path, self._owner, FORMAT_VERSION)
             moved = sum(move_hints(self.engine_path, self._partitions, map_bytes_max=map_bytes_max))
         except lmdb.MapFullError as error:
             raise StartupError(
@@ -121,7 +124,21 @@ class DataDirectory:
             ) from error
         if moved:
             log.info("hints were moved to their new places", extra={"hints": moved})
-        self._format = FORMAT_VERSION
+        self._format = max(self._format, FORMAT_VERSION)
+
+    @property
+    def level(self) -> int:
+        """See `LevelLock`."""
+        return min(level for level, newest in FORMAT_OF_LEVEL.items() if self._format <= newest)
+
+    def raise_level(self, level: int) -> None:
+        """See `LevelLock`."""
+        try:
+            _write_format(self.path, self._owner, FORMAT_OF_LEVEL[level])
+        except OSError as error:
+            file = self.path / FORMAT_FILE
+            raise StorageError(f"{file} cannot be written: {error.strerror}") from error
+        self._format = FORMAT_OF_LEVEL[level]
 
     def close(self) -> None:
         """Let other processes open it."""
@@ -200,7 +217,8 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
     version = found.get("format")
     if version not in _READABLE:
         raise StartupError(
-            f"{path} has data of format {version}, and this program knows format {FORMAT_VERSION}"
+            f"{path} has data of format {version}, and this program knows formats up to"
+            f" {_READABLE[-1]}: install the version that wrote it, or a later one"
         )
     for name, ours in owner.items():
         if found.get(name) != ours:
@@ -210,8 +228,8 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
     return int(version)
 
 
-def _write_format(path: Path, owner: dict[str, object]) -> None:
-    content = {"what": _WHAT, "format": FORMAT_VERSION, **owner}
+def _write_format(path: Path, owner: dict[str, object], version: int) -> None:
+    content = {"what": _WHAT, "format": version, **owner}
     write_durably(path / FORMAT_FILE, json.dumps(content, indent=2).encode() + b"\n")
 
 

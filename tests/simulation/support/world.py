@@ -22,12 +22,14 @@ from typing import Any, TypeVar
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
 from dynamo.node.node import Node
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.engine import Table
+from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from tests.simulation.support.links import Weather
 from tests.simulation.support.loop import VirtualLoop
@@ -85,6 +87,8 @@ class Machine:
         node_id: of its node; the same, unless somebody made a mistake.
         disk: what is durable.
         lineage: remembers which data that is; this part of the disk never lies.
+        level_lock: the format of its data.
+        level_max: the highest level that its program knows.
         seeds: the machines that its settings name, by their nodes; None for the first of the world.
         node: what runs; None between a crash and the next start.
         process: of that node.
@@ -103,6 +107,8 @@ class Machine:
         self.node_id = node_id or name
         self.disk = Disk()
         self.lineage = LineageMemory()
+        self.level_lock = MemoryLevelLock()
+        self.level_max = LEVEL_MAX
         self.seeds: dict[NodeId, str] | None = None
         self.node: Node | None = None
         self.process: Process | None = None
@@ -196,6 +202,8 @@ class World:
                 self._config(machine),
                 engine=engine,
                 lineage=machine.lineage,
+                level_lock=machine.level_lock,
+                level_max=machine.level_max,
                 wire=wire,
                 rng=self.rng(f"node/{label}"),
                 wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
@@ -310,6 +318,7 @@ class World:
         self.trace.note(f"{name} loses its disk")
         machine.disk.wipe()
         machine.lineage = LineageMemory()
+        machine.level_lock = MemoryLevelLock()
         machine.lies = False
         machine.lost_s = self.loop.time()
 

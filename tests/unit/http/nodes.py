@@ -14,6 +14,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import seated
 from dynamo.node.node import Node
 from dynamo.storage.disk.lineage import LineageMemory
+from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 
 STARTED_AT_MS = 1_795_000_000_000
@@ -81,6 +82,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
         ),
         engine=engine or MemoryEngine(Disk()),
         lineage=LineageMemory(),
+        level_lock=MemoryLevelLock(),
         wire=NoNetwork(),
         rng=random.Random(1),
         wall_ms=lambda: STARTED_AT_MS,

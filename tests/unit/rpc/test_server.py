@@ -247,6 +247,17 @@ async def test_errors_of_a_handler_are_sent_and_the_connection_stays(
     assert "RuntimeError: secret" in caplog.text
 
 
+async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> None:
+    async with World(lambda _node, _request, _deadline_s, respond: respond(Done())) as world:
+        line = world.connect()
+        line.feed(frame(msgpack.packb([1, 63, 1000, 0, [b"from a later version"]])) + request(2))
+        await tick()
+        (_, refusal), second = replies(line)
+        assert (refusal.code, refusal.definite) == (FailureCode.NOT_READY, True)
+        assert second == (2, Done())
+        assert not line.is_closing()
+
+
 async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         too_large = isinstance(message, Heartbeat)

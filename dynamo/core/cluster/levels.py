@@ -1,0 +1,45 @@
+"""The level of a cluster: which messages and stored values its nodes may make.
+
+Release 0.1.0 knows level 1. A later program sends and stores only what its cluster's level allows,
+so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
+"""
+
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.facts import LEVEL, Fact
+from dynamo.errors import CodecError
+
+NAME: Final = LEVEL + b"cluster"
+
+LEVEL_MAX: Final = 2
+"""The highest level that this program knows."""
+
+
+class Program(NamedTuple):
+    """What a process says of itself in a handshake. The defaults are 0.1.0, which says nothing.
+
+    Attributes:
+        version: of its release.
+        can: the highest level that it knows.
+        at: the level that it is prepared for. It refuses programs that do not know this level.
+    """
+
+    version: str = "0.1.0"
+    can: int = 1
+    at: int = 1
+
+
+def level_fact(level: int) -> Fact:
+    """The fact that a cluster has a level. The higher one wins, so it needs no vote."""
+    return Fact(NAME, bytes([level]), b"")
+
+
+def decode_level(fact: Fact) -> int:
+    """The inverse of `level_fact`.
+
+    Raises:
+        CodecError: it names no level.
+    """
+    if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
+        raise CodecError("a level is a number from 1 to 255")
+    return fact.version[0]

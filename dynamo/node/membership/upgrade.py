@@ -1,0 +1,212 @@
+"""Raises the level of a cluster while it serves (`core/cluster/levels.py`).
+
+    check      every member is connected and knows the level; otherwise nothing changes
+    prepare    every member locks older programs out of its data, and refuses them as peers
+    switch     the fact of the level is published, and nodes begin to make what it allows
+
+No older program ever gets a message or a value of the new level:
+
+1. Such things are made only after the switch, and the switch follows the answers of all members.
+2. A prepared node has no connection to an older program, also after a restart.
+3. An older program that joined during the check is known to some member. That member names it in
+   its answer, so it is asked too, and the switch does not happen.
+4. A node that is new, or has an empty disk, prepares when it meets a prepared node, before it uses
+   the connection. So it does not let an older program in.
+
+Each step can be repeated. If one is cut off, the cluster serves at its old level.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
+
+from dynamo.core.cluster.facts import LEVEL, Fact
+from dynamo.core.cluster.levels import Program, level_fact
+from dynamo.core.figures import Figure, Gauge
+from dynamo.core.ids import NodeId, is_node_id
+from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publishing import Publisher
+from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.rpc.instances import Instances
+from dynamo.rpc.messages.membership import Heartbeat, Prepared, PrepareLevel
+from dynamo.storage.level_lock import LevelLock
+from dynamo.version import VERSION
+
+log = logging.getLogger(__name__)
+
+CHECK_S_MAX = 2.0
+PREPARE_S_MAX = 5.0
+RETRY_S = 1.0
+
+_NAMED_MAX = 10
+
+
+class Upgrade(Part):
+    """This node's part in raising the level.
+
+    Attributes:
+        level_max: the highest level that this program knows.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        lock: LevelLock,
+        instances: Instances,
+        send: Send,
+        publisher: Publisher,
+        *,
+        seeds: Set[NodeId],
+        level_max: int,
+    ) -> None:
+        self.level_max = level_max
+        self._view = view
+        self._lock = lock
+        self._instances = instances
+        self._send = send
+        self._publisher = publisher
+        self._seeds = seeds
+        self._founded_ms = 0
+        self._is_due = asyncio.Event()
+        instances.on_enter.append(lambda program: self._follow(program.at))
+        view.on_change.append(self._on_fact)
+
+    def handlers(self) -> Handlers:
+        return {PrepareLevel: answered_by(self._on_prepare)}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"level": self._step}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge("cluster_level", "the level of the cluster", lambda: self._view.level),
+            Gauge("level_max", "the highest level that this program knows", lambda: self.level_max),
+        ]
+
+    def program(self) -> Program:
+        """What this node says of itself."""
+        return Program(VERSION, self.level_max, self._lock.level)
+
+    def programs(self) -> dict[NodeId, Program | None]:
+        """The program of each member, this one included; None if it is not connected."""
+        known = {node: self._instances.program_of(node) for node in self._view.peers()}
+        return dict(sorted({**known, self._view.me: self.program()}.items()))
+
+    # -- the node that is asked to upgrade -------------------------------------------------------
+
+    async def obstacles(self) -> dict[NodeId, str]:
+        """The members that keep the cluster from the highest level, and why."""
+        requests = dict.fromkeys(sorted(self._view.peers()), Heartbeat())
+        replies = await call_all(self._send, requests, CHECK_S_MAX)
+        found = {}
+        for node, program in self.programs().items():
+            if program is None or isinstance(replies.get(node), DynamoError):
+                found[node] = "is down"
+            elif program.can < self.level_max:
+                found[node] = f"runs version {program.version}"
+        return found
+
+    async def run(self) -> None:
+        """Bring the cluster to the highest level, unless it has it.
+
+        Raises:
+            LevelTooLow: a member is down or too old; nothing has changed.
+            OutcomeUnknown: some nodes are prepared. The level may be the old one.
+        """
+        if self._view.level >= self.level_max:
+            return
+        if obstacles := await self.obstacles():
+            raise LevelTooLow(
+                f"the cluster stays at level {self._view.level}: {_listed(obstacles)}. Every node"
+                f" must run version {VERSION}; remove those that are gone for good"
+            )
+        if failures := await self._prepare_all():
+            raise OutcomeUnknown(
+                f"the upgrade has begun and is not complete: {_listed(failures)}. The cluster"
+                f" serves at level {self._view.level}; run the upgrade again"
+            )
+        await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
+
+    async def _prepare_all(self) -> dict[NodeId, str]:
+        """Ask all members, and the members that they name. Returns those that failed."""
+        view, prepared = self._view, set[NodeId]()
+        named = {view.me, *view.peers()}
+        while waiting := sorted(node for node in named - prepared if not view.is_removed(node)):
+            requests = dict.fromkeys(waiting, PrepareLevel(self.level_max))
+            failures = {}
+            for node, reply in (await call_all(self._send, requests, PREPARE_S_MAX)).items():
+                if isinstance(reply, DynamoError):
+                    failures[node] = f"is not prepared ({reply})"
+                else:
+                    prepared.add(node)
+                    named.update(NodeId(name) for name in reply.members if is_node_id(name))
+            if failures:
+                return failures
+        return {}
+
+    # -- a new cluster ---------------------------------------------------------------------------
+
+    async def found(self, born_ms: int) -> None:
+        """This node founds a cluster, which gets the highest level once all seeds are in it.
+
+        Until then this may be a founder that lost its disk and is cut off from an older cluster.
+        """
+        self._founded_ms = born_ms
+        await self._run_if_all_seeds_are_in({self._view.me, *self._view.peers()})
+        self._is_due.set()
+
+    async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
+        if self._seeds <= members:
+            with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
+                await self.run()
+
+    async def _step(self) -> None:
+        """Repeat what is left to do: the lock after a failed write, the level of a new cluster."""
+        await self._is_due.wait()
+        self._is_due.clear()
+        await asyncio.sleep(RETRY_S)
+        view = self._view
+        self._follow(view.level)
+        placement = view.ring.placement
+        if not self._founded_ms or view.level >= self.level_max:
+            return
+        if placement is None:
+            self._is_due.set()
+        elif placement.born_ms == self._founded_ms:
+            self._is_due.set()
+            await self._run_if_all_seeds_are_in(placement.members.keys())
+
+    # -- every node ------------------------------------------------------------------------------
+
+    def _on_prepare(self, request: PrepareLevel) -> Prepared:
+        if request.level_wanted > self.level_max:
+            raise LevelTooLow(f"{self._view.me} runs version {VERSION}")
+        self._prepare(request.level_wanted)
+        return Prepared(sorted(self._view.peers()))
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name[:1] == LEVEL:
+            log.info("the level of the cluster", extra={"cluster_level": self._view.level})
+            self._follow(self._view.level)
+
+    def _follow(self, level: int) -> None:
+        """Prepare for a level that others are prepared for."""
+        try:
+            self._prepare(min(level, self.level_max))
+        except StorageError as error:
+            log.error("older programs are not locked out yet", extra={"reason": str(error)})
+            self._is_due.set()
+
+    def _prepare(self, level: int) -> None:
+        if level > self._lock.level:
+            self._lock.raise_level(level)
+            self._instances.end_below(level)
+
+
+def _listed(reasons: Mapping[NodeId, str]) -> str:
+    named = [f"{node} {reason}" for node, reason in reasons.items()]
+    more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
+    return ", ".join(named[:_NAMED_MAX]) + more

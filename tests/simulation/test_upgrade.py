@@ -1,0 +1,196 @@
+"""Levels: a cluster is upgraded while it serves, and no older program gets what it cannot take."""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
+from dynamo.node.calls import call
+from dynamo.rpc.messages.membership import PrepareLevel
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+THREE = Options(nodes=3, partitions=8)
+KEY = key_of("k")
+
+
+def levels(world):
+    return {node.view.level for node in world.running()}
+
+
+def locks(world):
+    return [machine.level_lock.level for machine in world.machines.values()]
+
+
+async def install(world, name, level_max):
+    await world.stop(name)
+    world.machines[name].level_max = level_max
+    await world.start_all()
+
+
+async def at_level_1(world, *, old=()):
+    """A cluster that older programs have founded; all but `old` have been replaced since."""
+    for machine in world.machines.values():
+        machine.level_max = 1
+    await world.start_all()
+    await put(world, "n1", KEY, "before", WriteQuorum(n=3, w=3))
+    for name in world.names:
+        if name not in old:
+            await install(world, name, 2)
+
+
+def upgrade(world, name="n1"):
+    return world.call(name, lambda node: node.upgrade.run())
+
+
+def test_a_new_cluster_has_the_highest_level_before_it_serves():
+    async def scenario(world):
+        await asyncio.gather(*map(world.start, world.names))
+        while not all(node.serving for node in world.running()):
+            assert all(node.view.level == 2 for node in world.running() if node.serving)
+            await asyncio.sleep(0.005)
+        assert levels(world) == {2}
+        assert locks(world) == [2, 2, 2]
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
+    async def scenario(world):
+        await world.start("n1")
+        await world.all_well()
+        assert levels(world) == {1}
+        await world.start_all()
+        await until(lambda: levels(world) == {2}, within_s=5)
+
+    in_world(1, THREE, scenario)
+
+
+def test_new_programs_change_nothing_until_the_command_so_each_can_go_back():
+    async def scenario(world):
+        await at_level_1(world)
+        await asyncio.sleep(10)
+        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+        with pytest.raises(LevelTooLow, match="expiry needs level 2"):
+            world.node("n1").view.require_level(2, "expiry")
+        await install(world, "n3", 1)
+        await install(world, "n3", 2)
+        await upgrade(world)
+        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+        world.node("n1").view.require_level(2, "expiry")
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("trouble", ["old", "dead", "frozen"])
+def test_with_a_node_old_or_down_it_changes_nothing_and_names_the_node(trouble):
+    async def scenario(world):
+        await at_level_1(world, old=["n3"] if trouble == "old" else [])
+        if trouble != "old":
+            (world.crash if trouble == "dead" else world.freeze)("n3")
+        with pytest.raises(LevelTooLow, match="n3 runs" if trouble == "old" else "n3 is down"):
+            await upgrade(world)
+        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_request_of_level_2_is_not_sent_to_an_older_program():
+    async def scenario(world):
+        await at_level_1(world, old=["n3"])
+        with pytest.raises(PeerUnreachable, match="older program"):
+            await world.call("n1", lambda node: call(node.dispatch.send, "n3", PrepareLevel(2), 1))
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("victim", ["n1", "n2"], ids=["the node that was asked", "another node"])
+def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_again(victim):
+    """The steps are told apart by what is prepared and who knows the level."""
+
+    def state(world):
+        return locks(world), [node.view.level for node in world.running()]
+
+    async def scenario(world, steps):
+        await at_level_1(world)
+        running = asyncio.create_task(upgrade(world))
+        await asyncio.sleep(0.0001)
+        for _ in range(steps):
+            before = state(world)
+            await until(lambda: state(world) != before or running.done(), within_s=5, every_s=1e-5)  # noqa: B023
+        was_over = running.done()
+        world.crash(victim)
+        with contextlib.suppress(ProcessDied, LevelTooLow, OutcomeUnknown):
+            await running
+        assert levels(world) == {1} or locks(world) == [2, 2, 2]
+        seen = seen_in(await get(world, "n3", KEY, ReadQuorum(n=3, r=2)))
+        assert seen.values == {"before"}
+        await put(world, "n3", KEY, "after", WriteQuorum(n=3, w=2), context=seen.context)
+        await world.start_all()
+        await upgrade(world, "n3")
+        await world.all_well()
+        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+        return was_over
+
+    steps = 0
+    while not in_world(1, THREE, lambda world: scenario(world, steps)):  # noqa: B023
+        steps += 1
+    assert steps >= 5
+
+
+def test_an_older_program_cannot_join_an_upgraded_cluster_and_is_told_why():
+    async def scenario(world):
+        await world.start_all()
+        old = world.machines[world.add_machine()]
+        old.level_max = 1
+        await world.start(old.name)
+        await until(lambda: old.gave_up is not None, within_s=10)
+        assert "level 2" in old.gave_up
+        assert old.name not in world.node("n1").view.peers()
+
+    in_world(1, THREE, scenario, excused=["a task failed"])
+
+
+def test_an_older_program_that_only_another_member_knows_stops_the_switch():
+    async def scenario(world):
+        await at_level_1(world)
+        record = world.node("n2").view.my_record
+        world.node("n2").view.say(replace(record, node_id="n9"))
+        with pytest.raises(OutcomeUnknown, match="n9"):
+            await upgrade(world)
+        assert levels(world) == {1}
+
+    in_world(1, THREE, scenario)
+
+
+def test_an_empty_disk_is_prepared_when_it_meets_its_cluster():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n1")
+        world.wipe("n1")
+        await world.start_all()
+        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level():
+    async def scenario(world):
+        await at_level_1(world)
+        for name in world.names:
+            world.crash(name)
+        world.wipe("n1")
+        await world.start("n1")
+        await asyncio.sleep(15)
+        await asyncio.gather(world.start("n2"), world.start("n3"))
+        await asyncio.sleep(15)
+        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+
+    in_world(1, THREE, scenario, excused=["a task failed", "a fact was refused"])
