@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
 
 from dynamo.client.answers import Answer, Json, JsonObject, expect, found, json_object, was_there
+from dynamo.client.connections import Connections
 from dynamo.client.errors import BadAnswer
 from dynamo.client.headers import RECEIPT, VCLOCK, write_headers
 from dynamo.client.listing import Listing
 from dynamo.client.paths import Name, Option, Quorum, admin_path, bucket_path, key_path, name_bytes
 from dynamo.client.requests import Request
-from dynamo.client.transport import Transport
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
@@ -44,14 +44,14 @@ class BucketClient:
 
     def __init__(
         self,
-        transport: Callable[[], Transport],
+        connections: Connections,
         bucket: Bucket,
         *,
         timeout_s: float,
         resolve: Resolver | None,
         on_receipt: OnReceipt | None = None,
     ) -> None:
-        self._transport = transport
+        self._connections = connections
         self._bucket = bucket
         self._path = bucket_path(bucket)
         self._timeout_s = timeout_s
@@ -205,7 +205,7 @@ class BucketClient:
         """All keys of the bucket, in no order. Costly: it reads the whole bucket."""
         listing = Listing("keys")
         request = Request(method="GET", path=f"{self._path}/keys", options=[("keys", "stream")])
-        async for chunk in self._transport().stream(request, timeout_s):
+        async for chunk in self._connections.stream(request, timeout_s):
             for key in listing.feed(chunk):
                 yield key
         if not listing.finished:
@@ -245,7 +245,7 @@ class BucketClient:
         return json_object(await self._exchange(Request(method="GET", path=path)))
 
     async def _exchange(self, request: Request) -> Answer:
-        return await self._transport().exchange(request, self._timeout_s)
+        return await self._connections.exchange(request, self._timeout_s)
 
     def _write(
         self,
@@ -269,10 +269,10 @@ class BucketClient:
         time_s = self._timeout_s if timeout_s is None else timeout_s
         request = replace(request, encoded_key=encode_key(self._key(key)))
         if self._on_receipt is None:
-            return await self._transport().exchange(request, time_s)
+            return await self._connections.exchange(request, time_s)
         request = replace(request, options=[*request.options, ("trace", True)])
         try:
-            answer = await self._transport().exchange(request, time_s)
+            answer = await self._connections.exchange(request, time_s)
         except DynamoError as error:
             self._report_receipt(error.receipt)
             raise

@@ -12,12 +12,14 @@ repeating the request is unsafe.
 
 import json
 from collections.abc import Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect, json_object
 from dynamo.client.buckets import BucketClient, OnReceipt
+from dynamo.client.connections import LoopConnections
 from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import Unavailable
 from dynamo.client.paths import Name, Option, name_bytes
@@ -30,6 +32,9 @@ from dynamo.errors import BadRequest, ConfigError
 
 class Client:
     """Connections to one cluster, to be used with `async with`.
+
+    Blocks of `async with` may overlap; the last one to end closes the connections. Each event loop
+    and each process needs a block of its own.
 
     Reports such as `stats`, `members` and `ring` come from one node and show its own view. To ask a
     certain node, use a client with only that endpoint.
@@ -60,20 +65,15 @@ class Client:
                 combined with `direct=False` or with https, which members do not speak.
             BadRequest: `timeout_s` is not a finite positive number.
         """
-        self._endpoints = Endpoints(endpoints, rest_s=rest_s)
-        if all_members and (
-            not direct or any(url.startswith("https:") for url in self._endpoints.urls)
-        ):
+        known = Endpoints(endpoints, rest_s=rest_s)
+        if all_members and (not direct or any(url.startswith("https:") for url in known.urls)):
             raise ConfigError("all_members needs direct=True and endpoints with http://")
-        self._direct = direct
-        self._all_members = all_members
         self._timeout_s = checked_timeout_s(timeout_s)
-        self._transport: Transport | None = None
+        connect = partial(Transport, known, direct=direct, all_members=all_members)
+        self._connections = LoopConnections(connect)
 
     async def __aenter__(self) -> Self:
-        self._transport = Transport(
-            self._endpoints, direct=self._direct, all_members=self._all_members
-        )
+        self._connections.enter()
         return self
 
     async def __aexit__(
@@ -82,8 +82,7 @@ class Client:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        transport, self._transport = self._opened(), None
-        await transport.close()
+        await self._connections.leave()
 
     def bucket(
         self,
@@ -107,7 +106,7 @@ class Client:
         """
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
         return BucketClient(
-            self._opened,
+            self._connections,
             bucket,
             timeout_s=self._timeout_s,
             resolve=resolve,
@@ -117,7 +116,7 @@ class Client:
     async def ping(self) -> None:
         """Check that a node answers."""
         request = Request(method="GET", path="/ping")
-        expect(await self._opened().exchange(request, self._timeout_s), 200, read=True)
+        expect(await self._connections.exchange(request, self._timeout_s), 200, read=True)
 
     async def stats(self) -> JsonObject:
         """The statistics of a node, with Riak's names."""
@@ -139,7 +138,7 @@ class Client:
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
         request = Request(method="POST", path="/admin/hints/wait", options=option)
         try:
-            answer = await self._opened().exchange(request, self._timeout_s)
+            answer = await self._connections.exchange(request, self._timeout_s)
         except Unavailable as error:
             if error.status == 503:
                 return False
@@ -195,7 +194,7 @@ class Client:
             body=json.dumps(body).encode(),
             is_idempotent=is_idempotent,
         )
-        answer = await self._opened().exchange(request, self._timeout_s)
+        answer = await self._connections.exchange(request, self._timeout_s)
         return json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
@@ -234,7 +233,7 @@ class Client:
         """
         path = f"{_type_path(name)}/activate"
         request = Request(method="POST", path=path, is_idempotent=True)
-        answer = await self._opened().exchange(request, self._timeout_s)
+        answer = await self._connections.exchange(request, self._timeout_s)
         return json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(self, name: str, properties: JsonObject) -> None:
@@ -253,7 +252,7 @@ class Client:
             body=json.dumps({"props": properties}).encode(),
             is_idempotent=True,
         )
-        expect(await self._opened().exchange(request, self._timeout_s), 204, read=False)
+        expect(await self._connections.exchange(request, self._timeout_s), 204, read=False)
 
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
         """Remove a node from the cluster for good.
@@ -264,16 +263,11 @@ class Client:
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"
         request = Request(method="DELETE", path=path, options=force)
-        expect(await self._opened().exchange(request, self._timeout_s), 204, read=False)
+        expect(await self._connections.exchange(request, self._timeout_s), 204, read=False)
 
     async def _report(self, path: str, *options: Option) -> JsonObject:
         request = Request(method="GET", path=path, options=options)
-        return json_object(await self._opened().exchange(request, self._timeout_s))
-
-    def _opened(self) -> Transport:
-        if self._transport is None:
-            raise BadRequest("the client is not open: use it inside `async with Client(...)`")
-        return self._transport
+        return json_object(await self._connections.exchange(request, self._timeout_s))
 
 
 def _type_path(name: str) -> str:

@@ -26,7 +26,7 @@ class Endpoints:
     """The endpoints of a cluster and the last observation of each.
 
     An endpoint that failed is tried last until it answers again. If several have failed, the one
-    that failed first is tried first.
+    that failed first is tried first. The event loops of several threads may share it.
 
     Attributes:
         urls: the endpoints, normalized.
@@ -51,25 +51,22 @@ class Endpoints:
 
     def forget_all_but(self, urls: Sequence[str]) -> None:
         """Drop the observations of all other URLs, so that these are not pinged any more."""
-        self._seen = {url: self._seen[url] for url in urls if url in self._seen}
+        self._seen = {url: seen for url in urls if (seen := self._seen.get(url))}
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:
         """These endpoints in the same order, with failed ones at the end."""
-        return sorted(urls, key=lambda url: self._seen[url].at_s if self.has_failed(url) else -1.0)
+        failed_at_s = self._failed_at_s()
+        return sorted(urls, key=lambda url: failed_at_s.get(url, -1.0))
 
     def has_failed(self, url: str) -> bool:
         """Whether an endpoint failed and has not answered since."""
-        return url in self._seen and not self._seen[url].answered
+        return url in self._failed_at_s()
 
     def due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
         if len(self.urls) == 1 and len(self._seen) <= 1:
             return []
-        return [
-            url
-            for url, seen in self._seen.items()
-            if not seen.answered and now_s - seen.at_s >= self._rest_s
-        ]
+        return [url for url, at_s in self._failed_at_s().items() if now_s - at_s >= self._rest_s]
 
     def answers(self, url: str, now_s: float) -> bool | None:
         """Whether an endpoint answers, by a current observation; None if there is none."""
@@ -79,6 +76,10 @@ class Endpoints:
     def record(self, url: str, now_s: float, *, answered: bool) -> None:
         """Record whether an endpoint has answered."""
         self._seen[url] = _Observation(answered, now_s)
+
+    def _failed_at_s(self) -> dict[str, float]:
+        # A copy, because another thread may record an endpoint meanwhile.
+        return {url: seen.at_s for url, seen in self._seen.copy().items() if not seen.answered}
 
 
 def origin_of(url: str) -> str:

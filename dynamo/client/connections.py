@@ -1,0 +1,87 @@
+"""Who may use a client's connections, and for how long.
+
+Connections belong to the event loop and the process that opened them. Two processes that read from
+one socket get each other's answers, so a client that was inherited through a fork must not use or
+close the connections of its parent.
+"""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from dynamo.client.answers import Answer
+from dynamo.client.requests import Request
+from dynamo.client.transport import Transport
+from dynamo.errors import BadRequest
+
+
+class Connections(Protocol):
+    """Everything that a client waits for."""
+
+    def __init__(self, connect: Callable[[], Transport]) -> None:
+        """Open nothing yet; `connect` must be called in a running event loop."""
+
+    def enter(self) -> None:
+        """Add a user."""
+
+    async def leave(self) -> None:
+        """Remove a user; the last one closes the connections."""
+
+    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+        """See `Transport.exchange`."""
+
+    def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+        """See `Transport.stream`."""
+
+
+@dataclass(slots=True)
+class _Opened:
+    transport: Transport
+    pid: int
+    users: int = 0
+
+
+class LoopConnections:
+    """A set of connections for each event loop that is inside `async with client`."""
+
+    def __init__(self, connect: Callable[[], Transport]) -> None:
+        self._connect = connect
+        self._by_loop: dict[asyncio.AbstractEventLoop, _Opened] = {}
+
+    def enter(self) -> None:
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            self._by_loop[loop] = _Opened(self._connect(), os.getpid())
+        self._opened().users += 1
+
+    async def leave(self) -> None:
+        try:
+            opened = self._opened()
+        except BadRequest:  # not this process's to close
+            return
+        opened.users -= 1
+        if opened.users == 0:
+            del self._by_loop[asyncio.get_running_loop()]
+            await opened.transport.close()
+
+    async def exchange(self, request: Request, timeout_s: float) -> Answer:
+        return await self._opened().transport.exchange(request, timeout_s)
+
+    def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
+        return self._opened().transport.stream(request, timeout_s)
+
+    def _opened(self) -> _Opened:
+        try:
+            opened = self._by_loop[asyncio.get_running_loop()]
+        except (KeyError, RuntimeError):  # RuntimeError: a fork has left the running loop behind
+            raise BadRequest(
+                "the client is not open in this event loop: use it inside `async with client`"
+            ) from None
+        if opened.pid != os.getpid():
+            raise BadRequest(
+                "the client was opened before a fork, and its connections are the parent's: start"
+                " a new event loop in this process, and use `async with client` there"
+            )
+        return opened

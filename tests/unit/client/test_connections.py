@@ -1,0 +1,43 @@
+"""A client's connections are shared by its users, but never by two loops or processes."""
+
+import asyncio
+import os
+
+import pytest
+
+from dynamo import Client
+from dynamo.errors import BadRequest
+from tests.unit.client.scripted import HELLO, node, shows
+
+
+async def test_a_second_user_does_not_close_the_client_under_the_first():
+    async with node(shows()) as one, Client([one.url]) as client:
+        async with client:
+            await client.bucket("b").get("k")
+        assert (await client.bucket("b").get("k")).value == HELLO
+    with pytest.raises(BadRequest):
+        await client.ping()
+
+
+async def test_another_loop_is_refused_until_it_opens_the_client_for_itself():
+    async def read(client):
+        with pytest.raises(BadRequest, match="event loop"):
+            await client.bucket("b").get("k")
+        async with client:
+            return await client.bucket("b").get("k")
+
+    async with node(shows()) as one, Client([one.url]) as client:
+        assert (await asyncio.to_thread(asyncio.run, read(client))).value == HELLO
+        assert (await client.bucket("b").get("k")).value == HELLO
+
+
+async def test_a_forked_process_neither_uses_nor_closes_the_connections(monkeypatch):
+    async with node(shows()) as one, Client([one.url]) as client:
+        with monkeypatch.context() as forked:
+            forked.setattr(os, "getpid", lambda: 0)
+            for use in (client.bucket("b").get("k"), client.__aenter__()):
+                with pytest.raises(BadRequest, match="fork"):
+                    await use
+            await client.__aexit__(None, None, None)
+        assert one.requests == []
+        assert (await client.bucket("b").get("k")).value == HELLO
