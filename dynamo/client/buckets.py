@@ -4,13 +4,22 @@ import contextlib
 import json
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
+from typing import Unpack
 
 from dynamo.client.answers import Answer, Json, JsonObject, expect, found, json_object, was_there
 from dynamo.client.connections import Connections
 from dynamo.client.errors import BadAnswer
 from dynamo.client.headers import RECEIPT, VCLOCK, write_headers
 from dynamo.client.listing import Listing
-from dynamo.client.paths import Name, Option, Quorum, admin_path, bucket_path, key_path, name_bytes
+from dynamo.client.mistakes import warn_of_idle_resolver, warn_of_misspelt
+from dynamo.client.options import (
+    DeleteOptions,
+    KeyOptions,
+    ReadOptions,
+    WriteOptions,
+    parameters_of,
+)
+from dynamo.client.paths import Name, admin_path, bucket_path, key_path, name_bytes
 from dynamo.client.requests import Request
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -31,13 +40,15 @@ _ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
 
 _IF_ABSENT = {"if-none-match": "*"}
 
+_CHECK_S = 1.0
+_CHECKED_MAX = 1000
+"""The most buckets that a client checks for siblings; an application may have one for each user."""
+
 
 class BucketClient:
     """One bucket of a cluster. Created by `Client.bucket`.
 
-    The quorum options have Riak's names and set how many replicas must answer; `sloppy_quorum` sets
-    whether stand-ins count. Without an option, the bucket's property applies. `timeout_s` covers
-    all attempts together.
+    The keyword `options` of a request are in dynamo/client/options.py.
 
     Every method may raise the errors in dynamo/client/errors.py.
     """
@@ -49,7 +60,8 @@ class BucketClient:
         *,
         timeout_s: float,
         resolve: Resolver | None,
-        on_receipt: OnReceipt | None = None,
+        on_receipt: OnReceipt | None,
+        checked: set[Bucket],
     ) -> None:
         self._connections = connections
         self._bucket = bucket
@@ -57,34 +69,20 @@ class BucketClient:
         self._timeout_s = timeout_s
         self._resolve = resolve
         self._on_receipt = on_receipt
+        self._checked = checked
 
-    async def get(
-        self,
-        key: Name,
-        *,
-        r: Quorum | None = None,
-        pr: Quorum | None = None,
-        node_confirms: Quorum | None = None,
-        basic_quorum: bool | None = None,
-        notfound_ok: bool | None = None,
-        sloppy_quorum: bool | None = None,
-        timeout_s: float | None = None,
-    ) -> Found:
+    async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found:
         """Read `key`. A missing key is no error.
 
         With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
         """
-        options: list[Option] = [
-            ("r", r),
-            ("pr", pr),
-            ("node_confirms", node_confirms),
-            ("basic_quorum", basic_quorum),
-            ("notfound_ok", notfound_ok),
-            ("sloppy_quorum", sloppy_quorum),
-        ]
-        path = key_path(self._key(key))
-        request = Request(method="GET", path=path, options=options, headers=_ACCEPT)
-        answer = await self._ask(key, request, timeout_s)
+        request = Request(
+            method="GET",
+            path=key_path(self._key(key)),
+            options=parameters_of(options, ReadOptions),
+            headers=_ACCEPT,
+        )
+        answer = await self._ask(key, request, options)
         return found(answer, read=True, resolve=self._resolve)
 
     async def put(
@@ -95,12 +93,7 @@ class BucketClient:
         content_type: str | None = None,
         context: Context | None = None,
         if_none_match: bool = False,
-        w: Quorum | None = None,
-        pw: Quorum | None = None,
-        dw: Quorum | None = None,
-        node_confirms: Quorum | None = None,
-        sloppy_quorum: bool | None = None,
-        timeout_s: float | None = None,
+        **options: Unpack[WriteOptions],
     ) -> None:
         """Store `value` and replace everything that `context` covers.
 
@@ -113,10 +106,8 @@ class BucketClient:
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
         """
-        options: list[Option] = [("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)]
-        options.append(("sloppy_quorum", sloppy_quorum))
-        request = self._write(key, _as_value(value, content_type), context, options, if_none_match)
-        answer = await self._ask(key, request, timeout_s)
+        written = _as_value(value, content_type)
+        answer = await self._write(key, written, context, if_none_match, options)
         expect(answer, 204, read=False)
 
     async def put_returning(
@@ -127,18 +118,11 @@ class BucketClient:
         content_type: str | None = None,
         context: Context | None = None,
         if_none_match: bool = False,
-        w: Quorum | None = None,
-        pw: Quorum | None = None,
-        dw: Quorum | None = None,
-        node_confirms: Quorum | None = None,
-        sloppy_quorum: bool | None = None,
-        timeout_s: float | None = None,
+        **options: Unpack[WriteOptions],
     ) -> Found:
         """Like `put`, but return the state after the write, with the context for the next one."""
-        options: list[Option] = [("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)]
-        options += [("sloppy_quorum", sloppy_quorum), ("returnbody", True)]
-        request = self._write(key, _as_value(value, content_type), context, options, if_none_match)
-        answer = await self._ask(key, request, timeout_s)
+        written = _as_value(value, content_type)
+        answer = await self._write(key, written, context, if_none_match, options, returns=True)
         return found(answer, read=False, resolve=self._resolve)
 
     async def delete(
@@ -146,13 +130,7 @@ class BucketClient:
         key: Name,
         *,
         context: Context | None = None,
-        r: Quorum | None = None,
-        pr: Quorum | None = None,
-        w: Quorum | None = None,
-        pw: Quorum | None = None,
-        dw: Quorum | None = None,
-        sloppy_quorum: bool | None = None,
-        timeout_s: float | None = None,
+        **options: Unpack[DeleteOptions],
     ) -> bool:
         """Delete everything that `context` covers; without a context, all that the server finds.
 
@@ -163,13 +141,13 @@ class BucketClient:
             QuorumError: too few replicas answered; or no primary did, and the stand-ins have no
                 value.
         """
-        options: list[Option] = [("r", r), ("pr", pr), ("w", w), ("pw", pw), ("dw", dw)]
-        options.append(("sloppy_quorum", sloppy_quorum))
-        headers = {} if context is None else {VCLOCK: str(context)}
-        path = key_path(self._key(key))
-        request = Request(method="DELETE", path=path, options=options, headers=headers)
-        answer = await self._ask(key, request, timeout_s)
-        return was_there(answer)
+        request = Request(
+            method="DELETE",
+            path=key_path(self._key(key)),
+            options=parameters_of(options, DeleteOptions),
+            headers={} if context is None else {VCLOCK: str(context)},
+        )
+        return was_there(await self._ask(key, request, options))
 
     async def update(
         self,
@@ -180,8 +158,8 @@ class BucketClient:
     ) -> Value | None:
         """Read a value, change it, and write it back with the context of the read.
 
-        There is no lock: concurrent updates leave siblings, which the resolver merges at the next
-        read.
+        There is no lock. In a bucket with `allow_mult`, concurrent updates leave siblings, which
+        the resolver merges at the next read. In other buckets all but one of them are lost.
 
         Args:
             key: the key to update.
@@ -197,6 +175,7 @@ class BucketClient:
         changed = change(before)
         if changed is None:
             return None
+        await self._check_resolver(timeout_s)
         value = _as_value(changed, None if before is None else before.content_type)
         await self.put(key, value, context=found_before.context, timeout_s=timeout_s)
         return value
@@ -211,16 +190,23 @@ class BucketClient:
         if not listing.finished:
             raise BadAnswer("a listing ended early", definite=True)
 
-    async def properties(self) -> JsonObject:
+    async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""
-        answer = await self._exchange(Request(method="GET", path=f"{self._path}/props"))
+        answer = await self._exchange(Request(method="GET", path=f"{self._path}/props"), timeout_s)
         properties = json_object(answer).get("props")
         if not isinstance(properties, dict):
             raise BadAnswer("bucket properties without 'props'", definite=True)
         return properties
 
-    async def set_properties(self, changes: Mapping[str, Json]) -> None:
-        """Change these properties and keep the others."""
+    async def set_properties(
+        self, changes: Mapping[str, Json], *, allow_unknown: bool = False
+    ) -> None:
+        """Change these properties and keep the others.
+
+        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
+        """
+        if not allow_unknown:
+            warn_of_misspelt(changes)
         body = json.dumps({"props": dict(changes)}).encode()
         headers = {"content-type": "application/json"}
         path = f"{self._path}/props"
@@ -244,35 +230,53 @@ class BucketClient:
         path = admin_path(report, self._key(key))
         return json_object(await self._exchange(Request(method="GET", path=path)))
 
-    async def _exchange(self, request: Request) -> Answer:
-        return await self._connections.exchange(request, self._timeout_s)
+    async def _exchange(self, request: Request, timeout_s: float | None = None) -> Answer:
+        time_s = self._timeout_s if timeout_s is None else timeout_s
+        return await self._connections.exchange(request, time_s)
 
-    def _write(
+    async def _write(
         self,
         key: Name,
         value: Value,
         context: Context | None,
-        options: list[Option],
         if_none_match: bool,
-    ) -> Request:
-        condition = _IF_ABSENT if if_none_match else {}
-        return Request(
+        options: WriteOptions,
+        *,
+        returns: bool = False,
+    ) -> Answer:
+        request = Request(
             method="PUT",
             path=key_path(self._key(key)),
-            options=options,
-            headers=_ACCEPT | condition | write_headers(value, context),
+            options=[*parameters_of(options, WriteOptions), ("returnbody", returns or None)],
+            headers=_ACCEPT | (_IF_ABSENT if if_none_match else {}) | write_headers(value, context),
             body=value.body,
         )
+        if context is not None:
+            await self._check_resolver(options.get("timeout_s"))
+        return await self._ask(key, request, options)
 
-    async def _ask(self, key: Name, request: Request, timeout_s: float | None) -> Answer:
+    async def _check_resolver(self, timeout_s: float | None) -> None:
+        """Warn, once for a client and bucket, if the resolver will never see siblings."""
+        checked = self._checked
+        if self._resolve is None or self._bucket in checked or len(checked) >= _CHECKED_MAX:
+            return
+        checked.add(self._bucket)
+        try:
+            properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
+        except DynamoError:
+            checked.discard(self._bucket)  # the write is tried anyway
+        else:
+            warn_of_idle_resolver(self._bucket.bucket.decode(errors="replace"), properties)
+
+    async def _ask(self, key: Name, request: Request, options: KeyOptions) -> Answer:
         """Send a request for an object, and pass its receipt to `on_receipt`."""
-        time_s = self._timeout_s if timeout_s is None else timeout_s
+        timeout_s = options.get("timeout_s")
         request = replace(request, encoded_key=encode_key(self._key(key)))
         if self._on_receipt is None:
-            return await self._connections.exchange(request, time_s)
+            return await self._exchange(request, timeout_s)
         request = replace(request, options=[*request.options, ("trace", True)])
         try:
-            answer = await self._connections.exchange(request, time_s)
+            answer = await self._exchange(request, timeout_s)
         except DynamoError as error:
             self._report_receipt(error.receipt)
             raise

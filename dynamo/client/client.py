@@ -22,6 +22,7 @@ from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.connections import LoopConnections
 from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import Unavailable
+from dynamo.client.mistakes import warn_of_misspelt
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import Request, checked_timeout_s
 from dynamo.client.transport import Transport
@@ -71,6 +72,7 @@ class Client:
         self._timeout_s = checked_timeout_s(timeout_s)
         connect = partial(Transport, known, direct=direct, all_members=all_members)
         self._connections = LoopConnections(connect)
+        self._checked: set[Bucket] = set()
 
     async def __aenter__(self) -> Self:
         self._connections.enter()
@@ -97,7 +99,8 @@ class Client:
         Args:
             name: the name of the bucket.
             bucket_type: its type, which has its default properties.
-            resolve: makes one value of several siblings; without it they raise `Conflict`.
+            resolve: makes one value of several siblings; without it they raise `Conflict`. Only
+                buckets with `allow_mult` keep siblings; in others the first update warns.
             on_receipt: called with the receipt of each request for an object. Such requests wait
                 for all replicas and not only for the quorum.
 
@@ -111,6 +114,7 @@ class Client:
             timeout_s=self._timeout_s,
             resolve=resolve,
             on_receipt=on_receipt,
+            checked=self._checked,
         )
 
     async def ping(self) -> None:
@@ -217,13 +221,17 @@ class Client:
         """
         return await self._report(_type_path(name))
 
-    async def create_bucket_type(self, name: str, properties: JsonObject) -> None:
+    async def create_bucket_type(
+        self, name: str, properties: JsonObject, *, allow_unknown: bool = False
+    ) -> None:
         """Create a bucket type, or replace one that is not active.
+
+        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
 
         Raises:
             Refused: the name or a property is invalid, or the type is active.
         """
-        await self._put_properties(_type_path(name), properties)
+        await self._put_properties(_type_path(name), properties, allow_unknown)
 
     async def activate_bucket_type(self, name: str) -> bool:
         """Activate a bucket type. Returns False if it was active already.
@@ -236,15 +244,19 @@ class Client:
         answer = await self._connections.exchange(request, self._timeout_s)
         return json_object(answer, read=False).get("was_active") is not True
 
-    async def update_bucket_type(self, name: str, properties: JsonObject) -> None:
-        """Change properties of an active bucket type.
+    async def update_bucket_type(
+        self, name: str, properties: JsonObject, *, allow_unknown: bool = False
+    ) -> None:
+        """Change properties of an active bucket type. Warns like `create_bucket_type`.
 
         Raises:
             Refused: the type is not active, or a change is not allowed.
         """
-        await self._put_properties(f"/types/{_quoted(name)}/props", properties)
+        await self._put_properties(f"/types/{_quoted(name)}/props", properties, allow_unknown)
 
-    async def _put_properties(self, path: str, properties: JsonObject) -> None:
+    async def _put_properties(self, path: str, properties: JsonObject, allow_unknown: bool) -> None:
+        if not allow_unknown:
+            warn_of_misspelt(properties)
         request = Request(
             method="PUT",
             path=path,

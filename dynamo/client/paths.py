@@ -13,7 +13,7 @@ from dynamo.errors import BadRequest
 
 Name = str | bytes
 Quorum = int | Literal["one", "quorum", "all", "default"]
-Option = tuple[str, str | int | None]
+Option = tuple[str, object]
 """A query parameter. None leaves it out, so the bucket's property applies."""
 
 
@@ -69,7 +69,7 @@ def admin_path(report: str, key: Key) -> str:
 def query_text(options: Iterable[Option]) -> str:
     """Options as `name=value&...`, without those that are None."""
     return "&".join(
-        f"{name}={str(value).lower() if isinstance(value, bool) else value}"
+        f"{name}={str(value).lower() if isinstance(value, bool) else quote(str(value))}"
         for name, value in options
         if value is not None
     )

@@ -18,9 +18,9 @@ from dynamo.client.reports import checked
 from dynamo.commands.printing import Exit, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
+    check_names,
     explain_refusal,
     parse_properties,
-    require_known,
 )
 from dynamo.errors import BadRequest
 
@@ -104,7 +104,7 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     it from a file. A type that is not active yet can be created again with other properties.
     """
     if not allow_unknown:
-        require_known(properties)
+        check_names(properties)
     _run(_create(urls, name, properties))
 
 
@@ -132,7 +132,7 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     change applies to all buckets of the type that do not set the property themselves.
     """
     if not allow_unknown:
-        require_known(properties)
+        check_names(properties)
     _run(_update(urls, name, properties))
 
 
@@ -177,7 +177,7 @@ def _text(refused: Refused) -> str:
 
 async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
     async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
-        await client.create_bucket_type(name, properties)
+        await client.create_bucket_type(name, properties, allow_unknown=True)
     click.echo(f"{name} created; `dynamo bucket-type activate {name}` makes it usable")
     return Exit.DONE
 
@@ -192,7 +192,7 @@ async def _activate(urls: Sequence[str], name: str) -> Exit:
 async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
     async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
         try:
-            await client.update_bucket_type(name, properties)
+            await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
             raise BadRequest(f"{name} is not updated: {_reason(refused)}") from refused
     click.echo(f"{name} updated")

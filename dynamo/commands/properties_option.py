@@ -1,24 +1,18 @@
 """Bucket properties on the command line, and explanations of a node's refusals.
 
-Riak's HTTP interface stores unknown properties for clients that use them. On the command line an
-unknown property is usually a typing error, so it needs `--allow-unknown`.
+Riak's HTTP interface stores unknown properties for clients that use them. On the command line a
+near miss of a known name is usually a typing error, so it needs `--allow-unknown`.
 """
 
 import json
 import re
-from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
 from dynamo.client.answers import JsonObject
-from dynamo.core.buckets.property_rules import allowed_values, known_names, nearest_name
-
-_F = TypeVar("_F", bound=Callable[..., object])
-
-_SHOWN = frozenset({"name"})
-"""Names that a node adds to the properties it returns; a user may write the whole set back."""
+from dynamo.client.mistakes import unknown_properties
+from dynamo.core.buckets.property_rules import allowed_values
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
 """Riak's refusal of a value, such as `n_val: not_integer`."""
@@ -54,22 +48,27 @@ def _content(file: str) -> bytes:
 
 
 allows_unknown = click.option(
-    "--allow-unknown", is_flag=True, help="Also store properties that this store does not know."
+    "--allow-unknown",
+    is_flag=True,
+    help="Store unknown properties without a warning, also if they look like misspelt known ones.",
 )
 
 
-def require_known(properties: JsonObject) -> None:
-    """Check that all properties are known.
+def check_names(properties: JsonObject) -> None:
+    """Warn of the user's own properties, which are stored without effect.
 
     Raises:
-        click.UsageError: one is not; the text names the most similar known property.
+        click.UsageError: a name is a near miss of a known one.
     """
-    for name in properties:
-        if name not in known_names() | _SHOWN:
+    unknown = unknown_properties(properties)
+    for name, suspected in unknown.items():
+        if suspected is not None:
             raise click.UsageError(
-                f"the property {json.dumps(name)} is unknown; the most similar one is"
-                f" {nearest_name(name)}. With --allow-unknown it is stored, without effect"
+                f"the property {json.dumps(name)} is unknown. Did you mean {suspected}?"
+                " With --allow-unknown it is stored, without effect"
             )
+    for name in unknown:
+        click.echo(f"Warning: the property {json.dumps(name)} has no effect here", err=True)
 
 
 def explain_refusal(refusal: str) -> str:

@@ -84,7 +84,7 @@ async def test_what_stands_beside_props_or_in_its_place_is_wrong_usage(
 @pytest.mark.parametrize(
     ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
 )
-async def test_an_unknown_property_is_taken_only_if_it_is_meant(
+async def test_a_misspelt_property_is_taken_only_if_it_is_meant(
     node: FakeNode, command: str, request_: str
 ) -> None:
     node.says(f"PUT {request_}", status=204)
@@ -96,6 +96,18 @@ async def test_an_unknown_property_is_taken_only_if_it_is_meant(
     assert node.asked == []
     assert (await run(node, command, "--allow-unknown", "carts", mistyped)).exit_code == 0
     assert json.loads(node.asked[0][3]) == {"props": json.loads(mistyped)}
+
+
+@pytest.mark.parametrize("own", ["owner", "raw", "s3_enabled"])
+@pytest.mark.parametrize(
+    ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
+)
+async def test_a_property_of_the_user_s_own_passes_with_a_warning(node, command, request_, own):
+    node.says(f"PUT {request_}", status=204)
+    done = await run(node, command, "carts", json.dumps({own: 1}))
+    assert done.exit_code == 0
+    assert own in done.stderr
+    assert json.loads(node.asked[0][3]) == {"props": {own: 1}}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,65 @@
+"""Warnings of mistakes that the server accepts, as Riak does: they would pass in silence."""
+
+import difflib
+import inspect
+import warnings
+from collections.abc import Iterable, Mapping
+
+from dynamo.core.buckets.property_rules import known_names
+
+_SIMILARITY_MIN = 0.8
+"""Reached by `n_vla` for `n_val`, and not by `s3_enabled` for `dvv_enabled`."""
+
+_SHORT_NAME_LETTERS = 2
+"""Names such as `r` and `rw` are similar to too many words; only their case can be wrong."""
+
+
+class UsageWarning(UserWarning):
+    """The request is valid, but probably does not do what its author meant."""
+
+
+def suspected_name(name: str, known: Iterable[str]) -> str | None:
+    """The known name that `name` is a near miss of, with or without its unit; else None."""
+    meant = {spelling: each for each in known for spelling in (each, each.removesuffix("_s"))}
+    name = name.lower()
+    if name in meant:
+        return meant[name]
+    longer = [spelling for spelling in meant if len(spelling) > _SHORT_NAME_LETTERS]
+    close = difflib.get_close_matches(name, longer, n=1, cutoff=_SIMILARITY_MIN)
+    return meant[close[0]] if close else None
+
+
+def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
+    """The names that have no effect, each with the known one that it may stand for."""
+    known = known_names() | {"name"}  # a node adds it, and a user may write all properties back
+    return {name: suspected_name(str(name), known) for name in names if name not in known}
+
+
+def warn_of_misspelt(names: Iterable[str]) -> None:
+    """Warn of each property whose name is a near miss of a known one."""
+    for name, suspected in unknown_properties(names).items():
+        if suspected is not None:
+            warn(
+                f"the property {name!r} is stored, but has no effect. Did you mean {suspected}?"
+                " If not, pass allow_unknown=True"
+            )
+
+
+def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
+    """Warn if a bucket with these properties never shows its resolver any siblings."""
+    drops = [name for name in ("last_write_wins", "write_once") if properties.get(name)]
+    if drops or not properties.get("allow_mult"):
+        warn(
+            f"the resolver of the bucket {bucket!r} is never called: the bucket has"
+            f" {drops[0] + '=true' if drops else 'allow_mult=false'}, so of concurrent updates one"
+            " is kept and the others are lost. Use a bucket with allow_mult=true and without"
+            " last_write_wins, as those of a new bucket type are"
+        )
+
+
+def warn(text: str) -> None:
+    """Issue a `UsageWarning` for the line of the application that called the client."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, UsageWarning, stacklevel=level)
