@@ -7,9 +7,10 @@ relations between settings, so no invalid combination can be created.
 """
 
 import hashlib
+import ipaddress
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Final, Literal, NamedTuple
 
@@ -151,10 +152,9 @@ class ClusterConfig:
         bucket_defaults: properties of buckets without a type, where they differ from Riak's.
         type_defaults: default properties of all bucket types. A type created while the cluster runs
             keeps the defaults that it was created with.
-        stragglers_s_max: seconds after which no request or message has any effect any more. At
-            least `replica_timeout_s`, best several times as much: a replica that fails a write
-            later than this is not replaced, and gets no hint. Deleted keys are forgotten only after
-            eight times this.
+        stragglers_s_max: seconds after which no request or message has any effect any more.
+            Best several times `replica_timeout_s`: a replica that fails a write later than this is
+            not replaced, and gets no hint. Deleted keys are forgotten only after eight times this.
     """
 
     name: _Name = "dynamo"
@@ -251,7 +251,7 @@ class NodeConfig:
         suspect_phi: how improbable a peer's silence must be before it is suspected, as -log10 of
             the probability (phi-accrual).
         replica_timeout_s: seconds after which a replica that does not answer counts as failed for a
-            request; at most `request_timeout_s`.
+            request; at most `request_timeout_s`. If `stragglers_s_max` is lower, that is used.
         request_timeout_s: seconds for a whole client request that names no timeout.
         object_bytes_max: the largest object, in bytes, including its metadata.
         siblings_max: the most siblings of one key; a write that would exceed this is refused.
@@ -324,7 +324,14 @@ class NodeConfig:
     log_format: _LogFormat = "text"
 
     def __post_init__(self) -> None:
-        if not self.advertise_host and {self.rpc_host, self.http_host} & WILDCARD_HOSTS:
+        for name in ("http_host", "rpc_host", "advertise_host"):
+            if not _is_host(host := getattr(self, name)):
+                raise ConfigError(
+                    f"[node] {name} is {host!r}, but must be a host name or address without port"
+                    " or brackets; http_port and rpc_port set the ports"
+                )
+        has_wildcard = not WILDCARD_HOSTS.isdisjoint((self.rpc_host, self.http_host))
+        if has_wildcard and not self.advertise_host:
             raise ConfigError(
                 "[node] advertise_host is empty, but must be set to what others can dial,"
                 " as rpc_host or http_host is a wildcard"
@@ -334,7 +341,7 @@ class NodeConfig:
                 f"[node] advertise_host is {self.advertise_host!r}, but must be"
                 " what others can dial"
             )
-        if (self.rpc_host, self.rpc_port) == (self.http_host, self.http_port):
+        if self.rpc_port == self.http_port and (has_wildcard or self.rpc_host == self.http_host):
             raise ConfigError(f"[node] rpc_port is {self.rpc_port}, but must differ from http_port")
         if self.replica_timeout_s > self.request_timeout_s:
             raise ConfigError(
@@ -368,14 +375,21 @@ class NodeConfig:
         return Address(self.advertise_host or self.rpc_host, self.rpc_port)
 
 
-def require_agreement(cluster: ClusterConfig, node: NodeConfig) -> None:
-    """Check the relations between the settings of a node and those of its cluster.
+def with_safe_timeout(node: NodeConfig, cluster: ClusterConfig) -> NodeConfig:
+    """The settings that a node runs with: `replica_timeout_s` is at most `stragglers_s_max`.
 
-    Raises:
-        ConfigError: they contradict each other.
+    A message has no effect after its timeout, and `node/tombstones/collector.py` relies on that
+    bound. The timeout gives way, because the bound must stay equal on all nodes.
     """
-    if node.replica_timeout_s > cluster.stragglers_s_max:
-        raise ConfigError(
-            f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but must be at most"
-            f" [cluster] stragglers_s_max ({cluster.stragglers_s_max:g})"
-        )
+    return replace(node, replica_timeout_s=min(node.replica_timeout_s, cluster.stragglers_s_max))
+
+
+def _is_host(text: str) -> bool:
+    try:
+        if ":" in text:
+            ipaddress.IPv6Address(text)
+        else:
+            text.encode("idna")
+    except ValueError:
+        return False
+    return text.isprintable()

@@ -6,7 +6,6 @@ with other implementations.
 
 import asyncio
 import ctypes
-import errno
 import faulthandler
 import gc
 import logging
@@ -18,15 +17,18 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from dynamo.errors import StartupError
+from dynamo import advice
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
+from dynamo.errors import DynamoError
 from dynamo.http.server.server import HttpServer
-from dynamo.local.ports import require_free
 from dynamo.logs import log_to_stderr
 from dynamo.node.node import Node
 from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
+from dynamo.ports import http_port, rpc_port
+from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
-from dynamo.standard_streams import call_at_end_of_input, open_missing, say
+from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
@@ -39,6 +41,11 @@ log = logging.getLogger(__name__)
 JOIN_WARNING_S = 10.0
 """Seconds between warnings of a node that cannot join yet."""
 
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+
+IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""Other servers reload settings or reopen logs on these. By default they would kill the node."""
+
 _PR_SET_PDEATHSIG = 1  # sys/prctl.h
 
 GARBAGE_OBJECTS_MIN = 50_000
@@ -48,7 +55,7 @@ in a node with thousands of connections."""
 
 
 def serve(path: Path, *, stop_on_eof: bool) -> None:
-    """Run a node in the foreground. Returns after SIGTERM or SIGINT, when it has shut down.
+    """Run a node in the foreground. Returns after one of `STOP_SIGNALS`, when it has shut down.
 
     Args:
         path: the settings file.
@@ -62,12 +69,8 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
     open_missing()
     settings = load(path)
     # Checked first, so that a node that cannot listen leaves no data directory behind.
-    require_free(settings.node.http_address, "for HTTP")
-    require_free(settings.node.rpc_address, "for peers")
-    log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
-    faulthandler.enable()
-    gc.freeze()  # all objects up to here live as long as the process
-    gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
+    http_port(settings.node).require_free()
+    rpc_port(settings.node).require_free()
     directory = DataDirectory(
         settings.node.data_dir,
         cluster=settings.cluster.name,
@@ -75,14 +78,38 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
         partitions=settings.cluster.partitions,
     )
     with closing(directory):
+        drain_log = write_in_background()
+        log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
+        _handle_signals()
+        gc.freeze()  # all objects up to here live as long as the process
+        gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
+        for sentence in advice.about_settings(settings.cluster, settings.node):
+            log.warning(sentence)
         _warn_of_network(directory.engine_path)
         require_whole(directory.engine_path)  # may take minutes; a signal ends it at once
         with (
-            last_words(lambda: _report_unreadable(directory.engine_path)),
+            last_words(lambda: _report_unreadable(directory.engine_path, drain_log)),
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
             directory.migrate(map_bytes_max=settings.node.map_bytes_max)
             runner.run(_run(settings, directory, stop_on_eof=stop_on_eof))
+
+
+def _handle_signals() -> None:
+    """Answer all usual signals. `_run` takes over those that stop, once there is a node to stop."""
+
+    def ignore(number: int, _: object) -> None:
+        log.warning(
+            "signal ignored: restart the node to apply new settings; SIGTERM stops it",
+            extra={"signal": signal.Signals(number).name},
+        )
+
+    faulthandler.enable()
+    for number in STOP_SIGNALS:  # process 1 of a container gets no signal without a handler
+        signal.signal(number, lambda *_: sys.exit(0))
+    for number in IGNORED_SIGNALS:
+        signal.signal(number, ignore)
+        signal.siginterrupt(number, False)
 
 
 def _warn_of_network(store: Path) -> None:
@@ -95,12 +122,13 @@ def _warn_of_network(store: Path) -> None:
             )
 
 
-def _report_unreadable(store: Path) -> None:
+def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:
     mark_unreadable(store)
     log.critical(
         "a page of the store cannot be read; the next start reads all of it first",
         extra={"file": store / DATA_FILE},
     )
+    drain_log()
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -124,7 +152,7 @@ async def _run(settings: Settings, directory: DataDirectory, *, stop_on_eof: boo
         stop()
 
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stop)
     if stop_on_eof:
         _wake_when_parent_dies()
@@ -175,15 +203,14 @@ async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterato
         try:
             await node.start()
         except OSError as error:
-            taken = error.errno == errno.EADDRINUSE
-            why = "another process has it" if taken else error.strerror
-            raise StartupError(f"cannot listen on {config.rpc_address} for peers: {why}") from error
+            raise rpc_port(config).explain(error) from error
         http = HttpServer(node, clients)
         put_away.push_async_callback(node.drain)
         put_away.push_async_callback(http.stop)
         # Before the node has joined: clients then get an error that says so, not a closed port.
         await http.start()
         await _joined(node)
+        _warn_of_size(node)
         reserve.keep(directory.engine_path)
         yield node
 
@@ -226,5 +253,34 @@ async def _joined(node: Node) -> None:
             async with asyncio.timeout(JOIN_WARNING_S):
                 return await node.joined()
         except TimeoutError:
-            seeds = " ".join(f"{seed.node_id}@{seed.address}" for seed in node.config.seeds)
-            log.warning("still waiting to join the cluster", extra={"seeds": seeds})
+            await explain_wait(node)
+
+
+async def explain_wait(node: Node) -> None:
+    """Log why a node has not joined: what each seed does, and which one a new cluster needs."""
+    me = node.config.node_id
+    seeds = sorted({seed.node_id for seed in node.config.seeds})
+    said = await asyncio.gather(*(_try_seed(node, seed) for seed in seeds if seed != me))
+    message = "still waiting to join the cluster"
+    if node.view.ring.placement is None and seeds and seeds[0] != me:
+        message += (
+            f": start a seed or correct [node] seeds; a new cluster needs {seeds[0]}, since the"
+            " seed with the lowest id founds it"
+        )
+    log.warning(message, extra={"seeds": "; ".join(said)})
+
+
+async def _try_seed(node: Node, seed: NodeId) -> str:
+    try:
+        await node.links.peers.call(seed, Heartbeat(), node.config.replica_timeout_s)
+    except DynamoError as error:
+        return str(error)
+    return f"{seed} answers"
+
+
+def _warn_of_size(node: Node) -> None:
+    nodes = {node.view.me, *node.view.peers(), *(seed.node_id for seed in node.config.seeds)}
+    defaults = node.view.properties.of((DEFAULT_BUCKET_TYPE, b""))
+    assert defaults is not None, "the default type always exists"
+    for sentence in advice.about_size(len(nodes), defaults):
+        log.warning(sentence)

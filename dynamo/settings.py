@@ -19,7 +19,7 @@ from typing import Final, TypeVar, get_type_hints
 
 import msgspec
 
-from dynamo.config import ClusterConfig, NodeConfig, Seed, require_agreement
+from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     TYPE_DEFAULTS,
@@ -58,10 +58,6 @@ def load(path: Path) -> Settings:
     tables = _read(path)
     cluster = _cluster(path, tables["cluster"])
     node = _convert(path, "node", tables["node"], NodeConfig)
-    try:
-        require_agreement(cluster, node)
-    except ConfigError as error:
-        raise ConfigError(f"{path}: {error}") from error
     return Settings(cluster=cluster, node=replace(node, data_dir=path.parent / node.data_dir))
 
 
@@ -309,7 +305,8 @@ def _item(name: str, item: object, parse: Callable[[str], object]) -> object:
 
 
 def _path_from_text(cls: type, value: object) -> object:
-    return Path(value) if cls is Path and isinstance(value, str) and value else value
+    is_path = cls is Path and isinstance(value, str) and value and "\0" not in value
+    return Path(str(value)) if is_path else value
 
 
 def _shown(value: object) -> str:

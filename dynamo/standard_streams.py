@@ -1,10 +1,26 @@
-"""Standard input, output and error of a node. They may be closed, full, or no pipes."""
+"""Standard input, output and error of a node. They may be closed, full, stalled, or no pipes."""
 
 import asyncio
+import atexit
+import io
+import logging
 import os
+import queue
+import select
+import stat
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
+
+log = logging.getLogger(__name__)
+
+LINES_MAX = 4096
+"""Lines that may wait for the reader of a stream; further ones are dropped."""
+
+DRAIN_S_MAX = 2.0
+"""How long an exiting process waits for the reader of a stream."""
 
 _INPUT = 0
 _INPUT_BYTES = 2**16
@@ -21,13 +37,81 @@ def open_missing() -> None:
         except OSError:
             os.open(os.devnull, os.O_RDWR)  # gets the lowest free number, which is this one
         if getattr(sys, name) is None:
-            setattr(sys, name, open(number, "w" if number else "r"))  # noqa: SIM115  for good
+            setattr(sys, name, open(number, "w" if number else "r", closefd=False))  # noqa: SIM115
+
+
+class BackgroundWriter(io.RawIOBase):
+    """Writes to a file descriptor from a thread, so that `write` never waits and never fails.
+
+    A write to a pipe or terminal waits for its reader, and would stop the event loop. The
+    descriptor cannot be made non-blocking, because other processes share that flag.
+    """
+
+    def __init__(self, number: int) -> None:
+        self.name = self._number = number
+        self._dropped = 0
+        # Signal handlers log too, and `put` of a `SimpleQueue` is safe for them.
+        self._lines: queue.SimpleQueue[bytes | threading.Event] = queue.SimpleQueue()
+        threading.Thread(target=self._run, name=f"write to {number}", daemon=True).start()
+
+    def fileno(self) -> int:
+        return self._number
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, line: Any) -> int:  # noqa: ANN401  any buffer
+        if self._lines.qsize() >= LINES_MAX:
+            self._dropped += 1
+        elif line:
+            self._lines.put(bytes(line))
+        return len(line)
+
+    def drain(self) -> None:
+        """Wait until all lines are written, for at most `DRAIN_S_MAX`."""
+        written = threading.Event()
+        self._lines.put(written)
+        written.wait(DRAIN_S_MAX)
+
+    def _run(self) -> None:
+        while True:
+            line = self._lines.get()
+            if isinstance(line, threading.Event):
+                line.set()
+            elif not self._write_whole(line):
+                self._dropped += 1
+            elif self._dropped and self._lines.qsize() < LINES_MAX // 2:
+                dropped, self._dropped = self._dropped, 0
+                log.error("lines were dropped while the log was stalled", extra={"lines": dropped})
+
+    def _write_whole(self, line: bytes) -> bool:
+        while line:
+            try:
+                line = line[os.write(self._number, line) :]
+            except BlockingIOError:  # another process made it non-blocking
+                select.select([], [self._number], [])
+            except OSError:
+                return False
+        return True
+
+
+def write_in_background() -> Callable[[], None]:
+    """Give standard output and error a `BackgroundWriter` each, for the rest of the process.
+
+    Returns:
+        A function that drains standard error, for an exit that skips `atexit`.
+    """
+    output, error = BackgroundWriter(1), BackgroundWriter(2)
+    for name, writer in (("stdout", output), ("stderr", error)):
+        text = io.TextIOWrapper(writer, "utf-8", "backslashreplace", write_through=True)
+        setattr(sys, name, text)
+        atexit.register(writer.drain)
+    return error.drain
 
 
 def say(line: str) -> None:
-    """Write a line to standard output without buffering. Ignores errors."""
-    with suppress(OSError):
-        os.write(sys.stdout.fileno(), f"{line}\n".encode())
+    """Write a line to standard output in one piece."""
+    sys.stdout.write(f"{line}\n")
 
 
 def call_at_end_of_input(call: Callable[[], None]) -> None:
@@ -45,7 +129,8 @@ def call_at_end_of_input(call: Callable[[], None]) -> None:
         loop.remove_reader(_INPUT)
         call()
 
-    try:
+    mode = os.fstat(_INPUT).st_mode
+    if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or os.isatty(_INPUT):
         loop.add_reader(_INPUT, read)
-    except PermissionError:  # a file, which the loop cannot wait for
+    else:  # systems differ in what they do when asked to wait for a file
         call()

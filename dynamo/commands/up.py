@@ -18,6 +18,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from dynamo import advice
 from dynamo.client.client import Client
 from dynamo.client.reports import Load, Members, checked, members_of, seen_up
 from dynamo.commands.up_moves import MoveLines
@@ -82,7 +83,7 @@ class NodeView:
 
 
 async def run_up(cluster: LocalCluster, console: Console) -> int:
-    """Start `cluster`, show its state, and stop it at SIGINT, SIGTERM or SIGHUP.
+    """Start `cluster`, show its state, and stop it at SIGINT, SIGTERM, SIGQUIT or SIGHUP.
 
     Returns:
         The exit status: 0 after a signal, the normal end; 1 if no node is left.
@@ -92,12 +93,13 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     """
     stopping = asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
         loop.add_signal_handler(number, stopping.set)
     console.print(f"starting nodes in {cluster.data_dir}")
     if not await _run_unless_stopped(stopping, cluster.start()):
         return 0
     try:
+        _print_advice(cluster, console)
         _print_first_steps(cluster, console)
         status = await _watch(cluster, console, stopping)
         left = await _left_running(cluster)
@@ -146,6 +148,13 @@ async def _run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) ->
         task.cancel()
         waiting.cancel()
         await asyncio.wait((task, waiting))
+
+
+def _print_advice(cluster: LocalCluster, console: Console) -> None:
+    of_nodes = (node.settings for node in cluster.nodes.values())
+    sentences = (s for one in of_nodes for s in advice.about_settings(one.cluster, one.node))
+    for sentence in dict.fromkeys(sentences):
+        console.print(f"Warning: {sentence}")
 
 
 def _print_first_steps(cluster: LocalCluster, console: Console) -> None:

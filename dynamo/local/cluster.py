@@ -18,8 +18,8 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local.cluster_directory import DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
-from dynamo.local.ports import require_free
 from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
+from dynamo.ports import http_port, rpc_port
 from dynamo.settings import Settings, load_shared, write_shared
 
 BASE_PORT_DEFAULT: Final = 8098
@@ -249,8 +249,9 @@ class LocalCluster:
         for settings in of_nodes:
             config = settings.node
             self._opened().require_idle(config.node_id)
-            require_free(config.http_address, f"for HTTP of {config.node_id}")
-            require_free(config.rpc_address, f"for the peers of {config.node_id}")
+            for port, whom in ((http_port(config), "HTTP"), (rpc_port(config), "the peers")):
+                purpose = f"{whom} of {config.node_id}"
+                port._replace(purpose=purpose, port_setting="--base-port").require_free()
 
     def _make(self, settings: Settings) -> NodeProcess:
         directory = self._opened()

@@ -91,6 +91,11 @@ class NodeProcess:
         return self.config.node_id
 
     @property
+    def settings(self) -> Settings:
+        """Its own settings and those of its cluster."""
+        return self._settings
+
+    @property
     def url(self) -> str:
         """Its HTTP address."""
         http = self.config.http_address

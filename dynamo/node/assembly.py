@@ -15,7 +15,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 
-from dynamo.config import ClusterConfig, NodeConfig, require_agreement
+from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
@@ -106,7 +106,7 @@ class Assembly(ABC):
         frame_bytes_max: int,
         level_max: int,
     ) -> None:
-        require_agreement(cluster, config)
+        config = with_safe_timeout(config, cluster)
         self._loop = asyncio.get_running_loop()
         self.cluster = cluster
         self.config = config

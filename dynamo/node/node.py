@@ -74,7 +74,7 @@ class Node(Assembly):
             level_max: the highest level that it knows. Simulations lower it for an older program.
 
         Raises:
-            ConfigError: a bucket property in the settings is wrong, or a time is out of bounds.
+            ConfigError: a bucket property in the settings is wrong.
             StartupError: the lineage cannot be read or written.
             StorageError: the disk cannot be read.
         """
@@ -179,7 +179,10 @@ class Node(Assembly):
 
     def _unfit(self) -> str | None:
         if self._own.removed:
-            return "it was removed from the cluster"
+            return (
+                "it has left the cluster or was removed, and its name cannot be used again; to"
+                " serve, it needs a new [node] node_id and an empty data_dir"
+            )
         if self._own.displaced:
             return self._own.displaced
         if self._engine.failure is not None:

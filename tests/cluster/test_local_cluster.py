@@ -237,7 +237,8 @@ async def test_a_taken_port_is_named_and_nothing_is_started(tmp_path: Path, offs
             await cluster.start()
     purpose = "HTTP of n2" if offset == 1 else "the peers of n2"
     assert str(caught.value) == (
-        f"cannot listen on 127.0.0.1:{base_port + offset} for {purpose}: another process has it"
+        f"cannot listen on 127.0.0.1:{base_port + offset} for {purpose}: another process has it;"
+        " stop that process, or change --base-port"
     )
     assert [node.pid for node in cluster.nodes.values()] == []
 

@@ -1,5 +1,6 @@
-"""Nodes whose standard input, output or error is closed, or no pipe."""
+"""Nodes whose standard input, output or error is closed, stalled or no pipe, and signals."""
 
+import os
 import signal
 from pathlib import Path
 
@@ -55,3 +56,33 @@ async def test_input_that_never_was_a_pipe_has_ended(
     command = ("serve", "--config", settings[0], "--stop-on-eof")
     async with dynamo(*command, through=redirected(streams)) as node:
         assert await node.ends() == 0
+
+
+async def test_a_node_serves_and_stops_while_nobody_reads_its_output(settings, tmp_path):
+    path, url = settings
+    os.mkfifo(tmp_path / "pipe")
+    with open(os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), "wb", buffering=0) as pipe:  # noqa: ASYNC230
+        while pipe.write(b"x" * 512):
+            pass
+        async with (
+            dynamo("serve", "--config", path, through=redirected(f">{tmp_path}/pipe 2>&1")) as node,
+            Client([url], timeout_s=1) as client,
+        ):
+            await eventually(lambda: serves(client, node), within_s=30, what="the node serves")
+            assert await node.ends(signal.SIGTERM) == 0
+
+
+async def test_a_lone_node_warns_of_its_settings_and_answers_each_signal(settings):
+    path, url = settings
+    path.write_text(f"{path.read_text()}replica_timeout_s = 20.0\n")
+    ignored = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+    async with dynamo("serve", "--config", path) as node, Client([url]) as client:
+        await node.says("serves HTTP")
+        for number in ignored:
+            node.process.send_signal(number)
+        await client.ping()
+        assert await node.ends(signal.SIGQUIT) == 0
+        log = await node.errors()
+    assert [number for number in ignored if f"signal={number.name}" not in log] == []
+    assert "stragglers_s_max" in log
+    assert "n_val = 1" in log

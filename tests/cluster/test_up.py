@@ -110,7 +110,7 @@ async def test_a_taken_port_is_refused(tmp_path: Path) -> None:
             assert await up.ends() == 1
             assert await up.errors() == (
                 f"Error: cannot listen on 127.0.0.1:{base_port} for HTTP of n1:"
-                " another process has it\n"
+                " another process has it; stop that process, or change --base-port\n"
             )
 
 

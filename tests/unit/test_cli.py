@@ -115,9 +115,9 @@ def test_a_node_that_cannot_start_leaves_nothing_behind(tmp_path: Path, taken: s
 
 def test_settings_that_contradict_each_other_leave_nothing_behind(tmp_path: Path) -> None:
     settings = tmp_path / "node.toml"
-    settings.write_text('[node]\nnode_id = "n1"\ndata_dir = "data"\nreplica_timeout_s = 20.0\n')
+    settings.write_text('[node]\nnode_id = "n1"\ndata_dir = "data"\nreplica_timeout_s = 61.0\n')
     done = run("serve", "--config", str(settings))
-    assert (done.exit_code, "stragglers_s_max" in done.stderr) == (1, True)
+    assert (done.exit_code, "request_timeout_s" in done.stderr) == (1, True)
     assert list(tmp_path.iterdir()) == [settings]
 
 

@@ -99,6 +99,8 @@ def test_without_advertise_host_the_listening_hosts_are_advertised() -> None:
 def test_both_ports_may_be_equal_only_on_two_hosts() -> None:
     with pytest.raises(ConfigError, match="rpc_port"):
         node(rpc_port=8098)
+    with pytest.raises(ConfigError, match="rpc_port"):
+        node(rpc_port=8098, rpc_host="0.0.0.0", advertise_host="10.0.0.2")
     node(rpc_port=8098, rpc_host="10.0.0.2")
 
 
@@ -117,6 +119,4 @@ def test_the_largest_object_fits_the_queue_of_writes() -> None:
 @pytest.mark.parametrize("config", [ClusterConfig, NodeConfig])
 def test_every_setting_is_explained(config: type[ClusterConfig] | type[NodeConfig]) -> None:
     explained = config.__doc__ or ""
-    assert [
-        f.name for f in dataclasses.fields(config) if f"\n        {f.name}: " not in explained
-    ] == []
+    assert [f.name for f in dataclasses.fields(config) if f"  {f.name}: " not in explained] == []

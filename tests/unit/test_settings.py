@@ -143,6 +143,12 @@ def test_bucket_types_are_kept_as_they_are(file: Write) -> None:
         'http_host = "a b"',
         'http_host = ""',
         'http_host = "h\\n"',
+        'http_host = "a..b"',
+        'http_host = "a\\u0000b"',
+        'rpc_host = "127.0.0.1:9098"',
+        'rpc_host = "[::1]"',
+        'advertise_host = "10.0.0.1:9098"',
+        'advertise_host = "[::1]:9098"',
         "zone = 3",
         "seeds = 3",
         "seeds = [3]",
@@ -177,6 +183,10 @@ def test_a_wrong_value_for_the_cluster_is_refused_with_its_name(file, line) -> N
     assert f"[cluster] {line.split(' = ')[0].split('.')[0]} " in refusal(
         file(f"{MINIMAL}[cluster]\n{line}")
     )
+
+
+def test_a_data_directory_cannot_hold_a_null_character(file) -> None:
+    assert "[node] data_dir " in refusal(file(MINIMAL.replace('"data"', r'"a\u0000b"')))
 
 
 def test_a_contradiction_is_refused_with_both_settings(file) -> None:

@@ -1,0 +1,73 @@
+"""Warnings about settings with which a node starts, but will not do what its operator expects."""
+
+import ipaddress
+from collections.abc import Iterator
+
+from dynamo.config import STATE_BYTES_MAX, ClusterConfig, NodeConfig
+from dynamo.core.buckets.properties import Properties
+
+
+def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
+    """A sentence for each doubtful setting, with cause and remedy."""
+    if node.replica_timeout_s > cluster.stragglers_s_max:
+        yield (
+            f"[node] replica_timeout_s is {node.replica_timeout_s:g}, but"
+            f" {cluster.stragglers_s_max:g} is used, since no message may be older than [cluster]"
+            " stragglers_s_max; lower the first, or raise the second on all nodes"
+        )
+    if node.object_bytes_max > STATE_BYTES_MAX:
+        yield (
+            f"[node] object_bytes_max is {node.object_bytes_max}, but nodes cannot send each other"
+            f" objects above {STATE_BYTES_MAX} bytes; lower it, and split larger values"
+        )
+    if "~" in node.data_dir.parts:
+        yield (
+            f"[node] data_dir is {node.data_dir}, in a directory that is named ~;"
+            " write the full path for the home directory"
+        )
+    yield from _about_addresses(node)
+
+
+def _about_addresses(node: NodeConfig) -> Iterator[str]:
+    hosts = [node.advertised_rpc.host, *(seed.address.host for seed in node.seeds)]
+    remote = [host for host in hosts if not _is_loopback(host)]
+    if remote and _is_loopback(node.rpc_host):
+        yield (
+            f"[node] rpc_host is {node.rpc_host}, which other machines cannot reach, but seeds or"
+            f" advertise_host name {remote[0]}; set rpc_host to this machine's address"
+        )
+    elif remote and node.advertise_host and _is_loopback(node.advertise_host):
+        yield (
+            f"[node] advertise_host is {node.advertise_host}, which other machines cannot reach,"
+            f" but seeds name {remote[0]}; set it to this machine's address"
+        )
+    used = dict(node.seeds)
+    for seed, address in node.seeds:
+        if address != used[seed]:
+            yield (
+                f"[node] seeds has {seed} at {address} and at {used[seed]}, and only the last is"
+                " used; give each seed its own node_id"
+            )
+    if node.node_id in used and used[node.node_id].port != node.rpc_port:
+        yield (
+            f"[node] seeds has this node at {used[node.node_id]}, but rpc_port is {node.rpc_port};"
+            " each seed needs the node_id and the rpc_port of its node"
+        )
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def about_size(nodes: int, defaults: Properties) -> Iterator[str]:
+    """A sentence if a cluster has too few nodes for a write with the default properties."""
+    quorum = defaults.write_quorum()
+    if nodes < (needed := max(quorum.needed, quorum.pw)):
+        yield (
+            f"writes fail until more nodes join: they need {needed} nodes (n_val is {quorum.n}),"
+            f" and the cluster has {nodes}; start more nodes with this one in [node] seeds, or set"
+            f" [cluster] bucket_defaults and type_defaults to {{ n_val = {nodes} }}"
+        )

@@ -1,0 +1,103 @@
+"""Binds the ports of a node, and explains why one cannot be used."""
+
+import errno
+import socket
+from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import Any, Final, NamedTuple
+
+from dynamo.config import NodeConfig
+from dynamo.core.ids import Address
+from dynamo.errors import StartupError
+
+_NO_SUCH_ADDRESS: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
+
+
+def bind_all(found: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
+    """A bound socket for each result of `getaddrinfo` that is an address of this machine.
+
+    A socket on `::` takes IPv4 clients too, since a setting names only one host.
+
+    Raises:
+        OSError: one of the addresses is taken, or this machine has none of them.
+    """
+    bound = []
+    with ExitStack() as on_failure:
+        for family, kind, _, _, place in dict.fromkeys(found):
+            try:
+                bound.append(on_failure.enter_context(_bind(family, kind, place)))
+            except OSError as error:
+                if error.errno not in _NO_SUCH_ADDRESS:  # `localhost` without IPv6, for one
+                    raise
+        on_failure.pop_all()
+    if not bound:
+        raise OSError(errno.EADDRNOTAVAIL, "this machine has no such address")
+    return bound
+
+
+def _bind(family: int, kind: int, place: tuple[Any, ...]) -> socket.socket:
+    port = socket.socket(family, kind)
+    try:
+        port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignores TIME_WAIT
+        if family == socket.AF_INET6:
+            port.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, place[0] != "::")
+        port.bind(place)
+    except OSError:
+        port.close()
+        raise
+    return port
+
+
+class Port(NamedTuple):
+    """An address to listen on, with the words for its errors.
+
+    Attributes:
+        address: host and port.
+        purpose: who connects to it.
+        host_setting: where users change the host.
+        port_setting: where users change the port.
+    """
+
+    address: Address
+    purpose: str
+    host_setting: str
+    port_setting: str
+
+    def require_free(self) -> None:
+        """Check that a process can listen here.
+
+        Raises:
+            StartupError: it cannot.
+        """
+        try:
+            for probe in bind_all(socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM)):
+                probe.close()
+        except OSError as error:
+            raise self.explain(error) from error
+
+    def explain(self, error: OSError) -> StartupError:
+        """The error for a failed attempt to listen, with its cause and remedy."""
+        if isinstance(error, socket.gaierror):
+            why = f"the host name does not resolve ({error.strerror}); correct {self.host_setting}"
+        elif error.errno == errno.EADDRINUSE:
+            why = f"another process has it; stop that process, or change {self.port_setting}"
+        elif error.errno == errno.EACCES:
+            why = f"only root may use this port; set {self.port_setting} to 1024 or more"
+        elif error.errno == errno.EADDRNOTAVAIL:
+            why = (
+                f"{error.strerror}; set {self.host_setting} to one of its own or to 0.0.0.0, and"
+                " advertise_host to the address that others dial"
+            )
+        else:
+            why = f"{error.strerror}; check {self.host_setting} and {self.port_setting}"
+        return StartupError(f"cannot listen on {self.address} for {self.purpose}: {why}")
+
+
+def http_port(config: NodeConfig) -> Port:
+    """A node's port for HTTP clients."""
+    return Port(config.http_address, "HTTP", "[node] http_host", "[node] http_port")
+
+
+def rpc_port(config: NodeConfig) -> Port:
+    """A node's port for other nodes."""
+    return Port(config.rpc_address, "peers", "[node] rpc_host", "[node] rpc_port")

@@ -1,0 +1,42 @@
+"""Ports of a node: which clients reach them, and what a failure says."""
+
+import errno
+import socket
+from pathlib import Path
+
+import pytest
+
+from dynamo.config import NodeConfig
+from dynamo.errors import StartupError
+from dynamo.ports import bind_all, http_port, rpc_port
+
+
+def node(**settings):
+    return NodeConfig(node_id="n1", data_dir=Path("data"), **settings)
+
+
+def test_the_ipv6_wildcard_takes_ipv4_clients_too():
+    (port,) = bind_all(socket.getaddrinfo("::", 0, type=socket.SOCK_STREAM))
+    with port:
+        port.listen()
+        socket.create_connection(("127.0.0.1", port.getsockname()[1]), 10).close()
+
+
+def test_a_taken_port_names_its_setting():
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        config = node(rpc_port=other.getsockname()[1])
+        with pytest.raises(StartupError, match=r"another process.*\[node\] rpc_port"):
+            rpc_port(config).require_free()
+
+
+@pytest.mark.parametrize(
+    ("error", "setting"),
+    [
+        (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "http_host"),
+        (OSError(errno.EADDRNOTAVAIL, "no such address"), "advertise_host"),
+        (OSError(errno.EACCES, "Permission denied"), "http_port"),
+        (OSError(errno.EINVAL, "Invalid argument"), "http_host"),
+    ],
+)
+def test_each_failure_to_listen_names_the_setting_to_change(error, setting):
+    assert setting in str(http_port(node()).explain(error))
