@@ -30,7 +30,7 @@ from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
 from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, LOCK_FILE
-from dynamo.storage.disk.files import sync_directory
+from dynamo.storage.disk.files import flush, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached, encoded
 from dynamo.storage.disk.lmdb_check import DATA_FILE, require_whole
 from dynamo.storage.disk.lmdb_copy import Snapshot
@@ -150,4 +150,4 @@ def _write(path: Path, chunks: Iterable[bytes]) -> None:
     with path.open("xb") as file:
         file.writelines(chunks)
         file.flush()
-        os.fsync(file.fileno())
+        flush(file.fileno())

@@ -1,12 +1,31 @@
 """Writes files so that they are whole after a power cut."""
 
 import errno
+import fcntl
 import os
 from pathlib import Path
 from typing import Final
 
 NO_ROOM_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errors of a full disk, a quota, and a limit on the size of files."""
+
+FULL_FSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
+"""Only macOS has it. There, `fsync` and `O_DSYNC` leave the data in the drive's cache."""
+
+_UNSUPPORTED_CODES: Final = frozenset({errno.ENOTSUP, errno.EINVAL, errno.ENOTTY})
+
+
+def flush(descriptor: int) -> None:
+    """Return when what was written to a file or directory survives a power cut."""
+    if FULL_FSYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, FULL_FSYNC)
+            return
+        except OSError as error:
+            # After any other error, `fsync` could report success for data that was lost.
+            if error.errno not in _UNSUPPORTED_CODES:
+                raise
+    os.fsync(descriptor)
 
 
 def write_durably(path: Path, content: bytes) -> None:
@@ -16,7 +35,7 @@ def write_durably(path: Path, content: bytes) -> None:
         with new.open("wb") as file:
             file.write(content)
             file.flush()
-            os.fsync(file.fileno())
+            flush(file.fileno())
         new.replace(path)
     except OSError:
         new.unlink(missing_ok=True)
@@ -28,6 +47,6 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable, which the fsync of a file does not do."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(directory)
+        flush(directory)
     finally:
         os.close(directory)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import Corrupted, NoRoom
-from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory
+from dynamo.storage.disk.files import FULL_FSYNC, NO_ROOM_CODES, flush, sync_directory
 from dynamo.storage.disk.lmdb_store import LogMark
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
@@ -79,7 +79,7 @@ def create_log(store: Path, salt: bytes) -> None:
         with (store / name).open("wb") as file:
             file.write(empty_file(salt))
             file.flush()
-            os.fsync(file.fileno())
+            flush(file.fileno())
     sync_directory(store)
 
 
@@ -104,10 +104,12 @@ class LogWriter:
         self.end = BLOCK_BYTES
         self._end_before = 0
         self._files: list[int] = []
+        # O_DSYNC: one system call a frame, so the interpreter's lock is taken back once.
+        flags = os.O_RDWR | (os.O_DSYNC if sync else 0)
+        self._needs_flush = sync and FULL_FSYNC is not None
         with ExitStack() as opened:
             for name in LOG_FILES:
-                # O_DSYNC: one system call a frame, so the interpreter's lock is taken back once.
-                self._files.append(os.open(store / name, os.O_RDWR | (os.O_DSYNC if sync else 0)))
+                self._files.append(os.open(store / name, flags))
                 opened.callback(os.close, self._files[-1])
             self._sizes = [os.fstat(file).st_size for file in self._files]
             self.close = opened.pop_all().close
@@ -127,7 +129,7 @@ class LogWriter:
         with suppress(NoRoom):  # a node starts on a full disk
             _write(self._files[self.mark.generation % 2], found.content[last : self.end], last)
         for file in self._files:
-            os.fsync(file)
+            flush(file)
 
     def append(self, body: bytes, *, use_spare: bool = False) -> None:
         """Write a frame, durably. After an error, the next frame takes its place.
@@ -143,6 +145,8 @@ class LogWriter:
         if not use_spare:  # the disk may be full before the other file gets its first frame
             self._grow(1 - turn, _SPARE_BYTES)
         _write(self._files[turn], data, self.end)
+        if self._needs_flush:
+            flush(self._files[turn])
         self.end = end
 
     def rotate(self) -> None:

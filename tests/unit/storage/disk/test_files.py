@@ -1,0 +1,57 @@
+"""Flushes on macOS, where only `F_FULLFSYNC` empties the drive's cache."""
+
+import errno
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import dynamo
+from dynamo.storage.disk import files
+from dynamo.storage.disk.lmdb_store import LogMark
+from dynamo.storage.disk.log import log_files
+from dynamo.storage.disk.log.frames import SALT_BYTES
+
+
+@pytest.fixture
+def macos(monkeypatch):
+    """Has the inodes that were flushed in each way, and the error of a full flush."""
+    system = SimpleNamespace(full=[], plain=[], code=0)
+
+    def fcntl(descriptor, command):
+        assert command == 51
+        if system.code:
+            raise OSError(system.code, os.strerror(system.code))
+        system.full.append(os.fstat(descriptor).st_ino)
+
+    for module in (files, log_files):
+        monkeypatch.setattr(module, "FULL_FSYNC", 51)
+    monkeypatch.setattr(files, "fcntl", SimpleNamespace(fcntl=fcntl))
+    monkeypatch.setattr(os, "fsync", system.plain.append)
+    return system
+
+
+def test_files_directories_and_frames_are_flushed_fully(tmp_path, macos):
+    files.write_durably(tmp_path / "file", b"content")
+    assert macos.full == [(tmp_path / "file").stat().st_ino, tmp_path.stat().st_ino]
+    log_files.create_log(tmp_path, bytes(SALT_BYTES))
+    log = log_files.LogWriter(tmp_path, LogMark(1, bytes(SALT_BYTES)), sync=True)
+    macos.full.clear()
+    log.append(b"body")
+    log.close()
+    assert (macos.full, macos.plain) == ([(tmp_path / "log.1").stat().st_ino], [])
+
+
+def test_fsync_stands_in_where_a_full_flush_is_unknown_but_not_where_it_failed(macos):
+    macos.code = errno.ENOTSUP
+    files.flush(7)
+    macos.code = errno.EIO
+    with pytest.raises(OSError, match="Input/output"):
+        files.flush(8)
+    assert macos.plain == [7]
+
+
+def test_no_other_part_of_the_storage_calls_fsync():
+    sources = Path(dynamo.__file__).parent.joinpath("storage").rglob("*.py")
+    assert [path.name for path in sources if "os.fsync" in path.read_text()] == ["files.py"]
