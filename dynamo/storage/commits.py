@@ -6,12 +6,12 @@ load one flush serves hundreds of writes, and without load a write waits for no 
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from dynamo.errors import Overloaded, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Put
+from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Put, Table
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
@@ -24,6 +24,15 @@ def has_room(queued_bytes: int, size: int, bytes_max: int) -> bool:
     large one.
     """
     return queued_bytes + size <= bytes_max or 2 * queued_bytes <= bytes_max
+
+
+def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
+    """By how much a batch enlarges the data that `get` reads. `META` is no data."""
+    return sum(
+        (len(one.value) if isinstance(one, Put) else 0) - len(get(one.table, one.key) or b"")
+        for one in batch
+        if one.table is not Table.META
+    )
 
 
 class Commit(msgspec.Struct):

@@ -74,12 +74,14 @@ class Size(NamedTuple):
     """The size of a store.
 
     Attributes:
-        held_bytes: what it takes on the disk.
-        room_bytes: how much more fits.
+        held_bytes: what its data takes.
+        room_bytes: how much more data fits, in its file or on the disk.
+        unused_bytes: the part of its file that holds nothing. `dynamo compact` gives it back.
     """
 
     held_bytes: int
     room_bytes: int
+    unused_bytes: int = 0
 
 
 class Engine(Protocol):
@@ -92,6 +94,8 @@ class Engine(Protocol):
           (to the degree the adapter was told: "fsync" or "os").
         * After a failed flush to disk no later batch succeeds: what the disk lost is unknown.
         * A batch that did not fit (disk, quota or map full) fails alone; later ones may succeed.
+        * Data leaves a reserve free, for batches that add none: those that change only `META`, or
+          make values smaller. So a full node still votes, learns placements, and drops keys.
     """
 
     def get(self, table: Table, key: bytes) -> bytes | None:

@@ -17,31 +17,33 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from dynamo.errors import CommitFailed, StorageError
-from dynamo.storage.commits import Commit, CommitQueue
+from dynamo.errors import CommitFailed, NoRoom, StorageError
+from dynamo.storage.commits import Commit, CommitQueue, added_bytes
 from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Size, Table
-
-_ROOM_BYTES = 2**40
 
 
 class Disk:
     """Tables of durable pairs.
 
     Attributes:
-        full: every batch is refused, deletions too: LMDB needs new pages for those as well, which
-            a full disk does not always have.
+        held_bytes: the size of all values.
+        bytes_max: data that would make them larger is refused.
+        full: another program has taken all free space, so batches that add data are refused.
+        exhausted: the reserve is gone too, so every batch is refused.
     """
 
     def __init__(self) -> None:
-        self.full = False
+        self.held_bytes = 0
+        self.bytes_max = 2**40
+        self.full = self.exhausted = False
         self._kept: Disk | None = None  # what a power cut leaves, if `lie` was called
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
         self._keys: dict[Table, list[bytes]] = {table: [] for table in Table}  # sorted
 
     @property
-    def held_bytes(self) -> int:
-        """The size of all values."""
-        return sum(len(value) for table in self._values.values() for value in table.values())
+    def room_bytes(self) -> int:
+        """How much more data fits."""
+        return 0 if self.full or self.exhausted else max(self.bytes_max - self.held_bytes, 0)
 
     def copy(self) -> "Disk":
         """All that is on it now, on a disk of its own."""
@@ -52,6 +54,7 @@ class Disk:
     def restore(self, source: "Disk") -> None:
         """Hold what `source` holds and nothing else, durably."""
         self._kept = None
+        self.held_bytes = source.held_bytes
         self._values = {table: dict(values) for table, values in source._values.items()}
         self._keys = {table: list(keys) for table, keys in source._keys.items()}
 
@@ -94,8 +97,8 @@ class Disk:
         return len(self._keys[table])
 
     def store(self, batch: Sequence[Operation]) -> bool:
-        """Apply all operations in order, or none if the disk is full; returns whether it did."""
-        if self.full:
+        """Apply all operations in order, or none if they do not fit; returns whether it did."""
+        if self.exhausted or added_bytes(batch, self.get) > self.room_bytes:
             return False
         for operation in batch:
             self.apply(operation)
@@ -105,7 +108,9 @@ class Disk:
         """Apply one operation, even if the disk is full."""
         keys, values = self._keys[operation.table], self._values[operation.table]
         key = operation.key
+        self.held_bytes -= len(values.get(key, b""))
         if isinstance(operation, Put):
+            self.held_bytes += len(operation.value)
             if key not in values:
                 insort(keys, key)
             values[key] = operation.value
@@ -193,7 +198,7 @@ class MemoryEngine:
     @property
     def size(self) -> Size:
         """How much is stored."""
-        return Size(self._disk.held_bytes, _ROOM_BYTES)
+        return Size(self._disk.held_bytes, self._disk.room_bytes)
 
     @property
     def commit_counts(self) -> CommitCounts:
@@ -261,5 +266,5 @@ class MemoryEngine:
         errors: list[StorageError | None] = []
         for commit, fault in zip(group, faults, strict=True):
             is_stored = fault is not Fault.FULL and self._disk.store(commit.batch)
-            errors.append(None if is_stored else CommitFailed("the disk is full"))
+            errors.append(None if is_stored else NoRoom("no room on the disk"))
         return errors

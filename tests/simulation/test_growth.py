@@ -424,7 +424,7 @@ def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_remove
 def test_another_node_steers_if_the_first_has_a_full_disk():
     async def scenario(world):
         await world.start_all()
-        world.machines["n1"].disk.full = True
+        world.machines["n1"].disk.exhausted = True
         await world.start(world.add_machine())
         await until(lambda: "n4" in world.node("n2").ring.nodes, within_s=40)
 

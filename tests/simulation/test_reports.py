@@ -152,7 +152,7 @@ def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket
         await until(lambda: world.thinks("n1", "n4") == "down", within_s=60, every_s=1)
         before = await world.call("n1", lambda node: node.reports.partitions())
         for name in ("n2", "n3"):
-            world.machines[name].disk.full = True  # they cannot vote
+            world.machines[name].disk.exhausted = True  # they cannot vote
         await resize(world, bucket, 3)
         await asyncio.sleep(1)
         found = await verdict(world)

@@ -138,10 +138,13 @@ class LmdbEngine:
 
     @property
     def size(self) -> Size:
-        """How much is stored: LMDB's pages, unused ones too, and the data that it still lacks."""
+        """How much is stored: the pages of LMDB's tables, and the data that they still lack."""
         room = self._lmdb.room
         fresh_bytes = sum(memtable.size_bytes for memtable in self._overlay.memtables)
-        return Size(room.held_bytes + fresh_bytes, max(room.free_bytes - fresh_bytes, 0))
+        held_bytes = room.used_bytes + fresh_bytes
+        return Size(
+            held_bytes, max(room.data_bytes - fresh_bytes, 0), max(room.file_bytes - held_bytes, 0)
+        )
 
     @property
     def commit_counts(self) -> CommitCounts:

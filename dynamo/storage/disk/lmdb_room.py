@@ -2,12 +2,14 @@
 
 On Linux the file system allocates the blocks behind the end of the file (fallocate), so that a
 quota counts them and no other program takes them. Elsewhere, free space is only looked at.
+
+LMDB uses freed pages again and never returns them, so they count as room for data. They do not
+count for a reservation: a backup may hold them, and a large value needs adjacent ones.
 """
 
 import ctypes
 import os
 import resource
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -15,12 +17,17 @@ from typing import Final
 import lmdb
 
 from dynamo.errors import NoRoom
+from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_ROOM_CODES
 
 _STEP_BYTES: Final = 2**20
 
 _COPIES_BYTES: Final = 2**25
 """Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
+
+_MAP_RESERVE_SHARE: Final = 16
+_MAP_RESERVE_BYTES_MAX: Final = 2**24
+"""Data leaves 1/16 of the map free, up to this: more than of the disk, as no file backs it up."""
 
 _NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
 _TRIED_BYTES: Final = 2**16
@@ -35,41 +42,53 @@ class Room:
     """The room of one store.
 
     Attributes:
-        held_bytes: the pages that it has, unused ones included.
+        file_bytes: the pages that it has.
+        used_bytes: those of them that its tables take.
     """
 
-    def __init__(self, env: lmdb.Environment, data: Path) -> None:
-        self.held_bytes = 0
+    def __init__(self, env: lmdb.Environment, data: Path, used_bytes: int) -> None:
+        self.file_bytes = self.used_bytes = 0
         self._env = env
         self._page_bytes = env.stat()["psize"]
         self._map_bytes = env.info()["map_size"]
         self._reserved_end = 0
         self._allocated_end = 0
         self._file = os.open(data, os.O_RDWR)
-        self.measure()
+        self.measure(used_bytes)
 
-    def measure(self) -> None:
-        """A transaction was committed."""
-        self.held_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
+    def measure(self, used_bytes: int) -> None:
+        """A transaction was committed, after which the tables take so much."""
+        self.used_bytes = used_bytes
+        self.file_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
 
     @property
     def free_bytes(self) -> int:
-        """By how much the file can grow, as map, disk and the limits of the process allow."""
-        disk = os.fstatvfs(self._file)
+        """By how much the file can grow for data."""
         limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
-        end = min(
-            self._map_bytes,
-            max(self.held_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize,
-            sys.maxsize if limit == resource.RLIM_INFINITY else limit,
+        end = (
+            self._end_of_data if limit == resource.RLIM_INFINITY else min(self._end_of_data, limit)
         )
-        return max(end - self.held_bytes, 0)
+        return max(end - self.file_bytes, 0)
+
+    @property
+    def data_bytes(self) -> int:
+        """How much more data fits, in unused pages and in new ones."""
+        return max(self._end_of_data - self.used_bytes, 0)
+
+    @property
+    def _end_of_data(self) -> int:
+        """How large map and disk let the file become, less the reserve."""
+        disk = os.fstatvfs(self._file)
+        on_disk_bytes = max(self.file_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize
+        map_reserve_bytes = min(self._map_bytes // _MAP_RESERVE_SHARE, _MAP_RESERVE_BYTES_MAX)
+        return min(self._map_bytes - map_reserve_bytes, on_disk_bytes - reserve.BYTES)
 
     def needed_bytes(self, keys: int, size_bytes: int) -> int:
         """By how much the file may grow for writes of so many keys, of this size together.
 
         New pages may be only a third full, and each key may split an old page and have it copied.
         """
-        touched_bytes = min(keys * self._page_bytes, self.held_bytes)
+        touched_bytes = min(keys * self._page_bytes, self.file_bytes)
         new_bytes = 3 * (size_bytes + keys * _NODE_BYTES)
         return new_bytes + touched_bytes + min(2 * touched_bytes, _COPIES_BYTES) + _STEP_BYTES
 
@@ -79,13 +98,13 @@ class Room:
         Raises:
             NoRoom: there is not so much.
         """
-        held_bytes, needed_bytes = self.held_bytes, self.needed_bytes(keys, size_bytes)
-        if held_bytes + needed_bytes <= self._reserved_end:
+        file_bytes, needed_bytes = self.file_bytes, self.needed_bytes(keys, size_bytes)
+        if file_bytes + needed_bytes <= self._reserved_end:
             return
         needed_bytes += _STEP_BYTES
         if needed_bytes > (free_bytes := self.free_bytes):
             raise NoRoom(f"no room on the disk: needed {needed_bytes} bytes, got {free_bytes}")
-        start, end = max(held_bytes, self._allocated_end), held_bytes + needed_bytes
+        start, end = max(file_bytes, self._allocated_end), file_bytes + needed_bytes
         if _fallocate is not None:
             if _fallocate(self._file, _KEEP_SIZE, start, end - start) == 0:
                 self._allocated_end = end

@@ -104,7 +104,8 @@ class LmdbStore:
             self.mark = read_mark(self._env)
             if sync:  # a process that was killed may have left the mark only in the system's cache
                 self._env.sync(True)
-            self.room = Room(self._env, data)
+            with self._env.begin() as reading:
+                self.room = Room(self._env, data, self._used_bytes(reading))
             opened.callback(self.room.close)
             self.close = opened.pop_all().close
 
@@ -149,8 +150,12 @@ class LmdbStore:
             raise _unreadable(table, error) from error
         return entries - replaced + sum(value is not None for value in changes.values())
 
-    def write(self, changes: Changes, mark: LogMark | None = None) -> None:
+    def write(
+        self, changes: Changes, mark: LogMark | None = None, *, use_reserve: bool = True
+    ) -> None:
         """Store changes, and a mark if one is given, in one transaction, and flush it.
+
+        Without `use_reserve`, the changes may take only the room for data.
 
         Raises:
             NoRoom: it does not fit; the store is as before.
@@ -170,12 +175,21 @@ class LmdbStore:
                 if mark is not None:
                     payload = mark.generation.to_bytes(_GENERATION_BYTES, "big") + mark.salt
                     writing.put(_MARK_KEY, seal(_MARK_KEY, _MARK_KEY, payload), db=self._marks)
+                used_bytes = self._used_bytes(writing)
+                if not use_reserve and used_bytes - self.room.used_bytes > self.room.data_bytes:
+                    raise NoRoom("no room on the disk, or within map_bytes_max")
         except lmdb.Error as error:
             if self._is_no_room(error):
                 raise NoRoom(f"no room on the disk: {error}") from error
             raise
         self.mark = mark or self.mark
-        self.room.measure()
+        self.room.measure(used_bytes)
+
+    def _used_bytes(self, transaction: lmdb.Transaction) -> int:
+        return sum(
+            stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
+            for stat in map(transaction.stat, self._tables.values())
+        )
 
     def _is_no_room(self, error: Exception) -> bool:
         """Whether the disk only had no room: nothing was lost, and a smaller batch may fit.

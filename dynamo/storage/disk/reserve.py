@@ -1,8 +1,8 @@
-"""Reserves disk space for the next start of a node.
+"""Keeps disk space back for what a full node must still store: facts, votes and deletions.
 
-A node stores a few facts before it serves, and needs new pages for them. If its store has filled
-the disk, there are none, and the node could not start, not even to be read. So a file beside the
-store takes some space. It is removed at the start, and made again once the node serves.
+The store leaves some space free (`lmdb_room.py`), but another program may take that. So a file
+beside the store holds as much again. It is removed for a write that needs the space, and for a
+start, and then takes what is left.
 """
 
 import os
@@ -10,12 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+BYTES: Final = 2**20
+"""Three versions each of a placement of 4,096 partitions and of a vote on it take 600 KB."""
+
 _FILE: Final = "reserve"
-_BYTES: Final = 2**20
 
 
 def release(store: Path) -> None:
-    """Free the space, for a start."""
+    """Free the space."""
     with suppress(OSError):
         (store / _FILE).unlink()
 
@@ -24,4 +26,4 @@ def keep(store: Path) -> None:
     """Take the space, or what is left of it."""
     with suppress(OSError):
         # Random, because a file system that compresses would reserve nothing for zeros.
-        (store / _FILE).write_bytes(os.urandom(_BYTES))
+        (store / _FILE).write_bytes(os.urandom(BYTES))

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from dynamo.errors import CommitFailed, Corrupted
+from dynamo.errors import CommitFailed, Corrupted, NoRoom
 from dynamo.storage.engine import Delete, Put, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.records import seal, unseal
@@ -143,12 +143,12 @@ async def test_a_full_disk_refuses_every_batch_until_there_is_room_again():
     disk = Disk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
-    disk.full = True
+    disk.exhausted = True
     told = await asyncio.gather(committed(engine, K2), committed(engine, Delete(OBJECTS, K1.key)))
-    assert [type(error) for error in told] == [CommitFailed] * 2
+    assert [type(error) for error in told] == [NoRoom] * 2
     assert engine.failure is None
     assert stored(disk) == [b"1"]
-    disk.full = False
+    disk.exhausted = False
     assert await committed(engine, K3) is None
     assert stored(disk) == [b"1", b"3"]
 

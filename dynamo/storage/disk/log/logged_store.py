@@ -12,8 +12,8 @@ names. Each step keeps that true:
 
 What the log acknowledges must fit into LMDB later, so room for it is reserved first. If there is
 none, the log is closed, and LMDB decides for each batch whether it fits. A reservation can prove
-too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only what
-frees room or lets the node start, until an attempt to close it succeeds.
+too small, as while a backup keeps old pages in use. The log is then *stuck*: it takes only
+batches that add no data, until an attempt to close it succeeds.
 """
 
 import math
@@ -25,13 +25,15 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
-from dynamo.storage.disk.lmdb_store import LmdbStore, LogMark
+from dynamo.storage.commits import added_bytes
+from dynamo.storage.disk import reserve
+from dynamo.storage.disk.lmdb_store import Changes, LmdbStore, LogMark
 from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.log.overlay import Overlay
-from dynamo.storage.engine import Batch, Put, Table
+from dynamo.storage.engine import Batch
 
 Errors = list[StorageError | None]
 """For each batch of a group: None if it is durable."""
@@ -160,20 +162,33 @@ class LoggedStore:
         log.append(body)
 
     def _write_directly(self, batches: Sequence[Batch]) -> Errors:
-        changes = Memtable(batches).values
         try:
-            self._store.write({table: rows.items() for table, rows in changes.items()})
+            self._store.write(_changes_of(batches), use_reserve=False)
         except NoRoom as error:
-            if len(batches) == 1:
-                return [error]
-            return [error for batch in batches for error in self._write_directly([batch])]
+            if len(batches) > 1:
+                return [error for batch in batches for error in self._write_directly([batch])]
+            return [error if self._adds_data(batches[0]) else self._write_into_reserve(batches[0])]
         return [None] * len(batches)
+
+    def _write_into_reserve(self, batch: Batch) -> NoRoom | None:
+        changes = _changes_of([batch])
+        with suppress(NoRoom):
+            self._store.write(changes)
+            return None
+        reserve.release(self._path)
+        try:
+            self._store.write(changes)
+        except NoRoom as error:
+            return error
+        finally:
+            reserve.keep(self._path)
+        return None
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
         refusal = NoRoom("no room on the disk: the store cannot take what its log holds")
         has_room = self._fill(log) < _STUCK_FILL_MAX
         errors: Errors = [
-            None if has_room and self._growth_bytes(batch) <= 0 else refusal for batch in batches
+            None if has_room and not self._adds_data(batch) else refusal for batch in batches
         ]
         taken = [batch for batch, error in zip(batches, errors, strict=True) if error is None]
         try:
@@ -183,14 +198,8 @@ class LoggedStore:
             return [error] * len(batches)
         return errors
 
-    def _growth_bytes(self, batch: Batch) -> int:
-        """By how much a batch enlarges the values, but for the facts that a start stores."""
-        return sum(
-            (len(one.value) if isinstance(one, Put) else 0)
-            - len(self.overlay.get(one.table, one.key) or b"")
-            for one in batch
-            if one.table is not Table.META
-        )
+    def _adds_data(self, batch: Batch) -> bool:
+        return added_bytes(batch, self.overlay.get) > 0
 
     # -- checkpoints -----------------------------------------------------------------------------
 
@@ -279,3 +288,7 @@ class LoggedStore:
         if log is not None:
             log.close()
         remove_log(self._path)
+
+
+def _changes_of(batches: Sequence[Batch]) -> Changes:
+    return {table: rows.items() for table, rows in Memtable(batches).values.items()}

@@ -213,3 +213,36 @@ async def test_data_file_that_lost_its_content_is_not_taken_for_a_new_store(tmp_
     (tmp_path / "data.mdb").write_bytes(b"")
     with pytest.raises(StartupError, match=str(tmp_path)):
         LmdbEngine(tmp_path)
+
+
+async def filled(engine):
+    """Store large values, then small ones, until none fits; returns their keys."""
+    keys = []
+    for size in (50_000, 500):
+        while await committed(engine, Put(OBJECTS, b"%d" % len(keys), bytes(size))) is None:
+            keys.append(b"%d" % len(keys))
+    return keys
+
+
+async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    await filled(engine)
+    for epoch in range(20):
+        for name in (b"votes", b"placement"):
+            assert await committed(engine, Put(Table.META, name, bytes([epoch]) * 20_000)) is None
+        assert await committed(engine, Put(OBJECTS, b"more", bytes(5000))) is not None
+    assert engine.size.room_bytes == 0
+    await engine.close()
+
+
+async def test_an_emptied_store_counts_its_free_pages_as_room(tmp_path):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    empty = engine.size
+    keys = await filled(engine)
+    assert engine.size.held_bytes == pytest.approx(empty.room_bytes, rel=0.01)
+    assert await committed(engine, *[Delete(OBJECTS, key) for key in keys]) is None
+    await engine.close()
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
+    assert engine.size[:2] == empty[:2]
+    assert engine.size.unused_bytes >= empty.room_bytes
+    await engine.close()

@@ -53,7 +53,7 @@ class FaultyDisk:
     def attached(self):
         with (
             mock.patch.object(os, "pwrite", self._write_log),
-            mock.patch.object(LmdbStore, "write", lambda *given: self._write_lmdb(*given)),
+            mock.patch.object(LmdbStore, "write", lambda *a, **how: self._write_lmdb(*a, **how)),
         ):
             yield
 
@@ -81,11 +81,11 @@ class FaultyDisk:
             is_cut = not self.is_full and rng.random() < 0.1
             return self._pwrite(file, data[:SECTOR_BYTES] if is_cut else data, offset)
 
-    def _write_lmdb(self, *given):
+    def _write_lmdb(self, *given, **how):
         with self._lock:
             if self.is_full and self._rng.random() < 0.4:
                 raise NoRoom("the disk is full")
-            self._transact(*given)
+            self._transact(*given, **how)
             self._image()
 
 
