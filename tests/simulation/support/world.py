@@ -375,7 +375,7 @@ class World:
         self.network.heal_all()
         for machine in self.machines.values():
             machine.skew_ms = 0
-            machine.disk.full = False
+            machine.disk.full = machine.disk.exhausted = False
             if machine.frozen:
                 self.thaw(machine.name)
         await asyncio.sleep(SUPERVISED_S)  # what still fails for a full disk has failed by then
