@@ -1,15 +1,12 @@
 """The result of a run: percentiles, rates, failures, CPU per operation. Pure."""
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
+from itertools import accumulate
 from math import ceil
 
-from hdrh.histogram import HdrHistogram
-
 from dynamo.bench.tally import OperationTally, Tally
-
-_LATENCY_US_MAX = 3_600_000_000
-_DIGITS = 3  # significant digits of the HDR histogram: exact to 0.1 %
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,15 +152,16 @@ def _operation(answers: OperationTally, duration_s: float) -> OperationSummary:
 
 
 def _latencies(counts: Mapping[int, int]) -> Latencies:
-    histogram = HdrHistogram(1, _LATENCY_US_MAX, _DIGITS)
-    for latency_us, count in counts.items():
-        histogram.record_value(min(max(latency_us, 1), _LATENCY_US_MAX), count)
+    latencies_us = sorted(counts)
+    up_to = list(accumulate(counts[latency_us] for latency_us in latencies_us))
+    total = up_to[-1]
 
-    def percentile_ms(percentile: float) -> float:
-        return float(histogram.get_value_at_percentile(percentile)) / 1000
+    def percentile_ms(percent: float) -> float:
+        rank = ceil(round(total * percent / 100, 6))  # 99.9 % of 1000 is not exact in floats
+        return latencies_us[bisect_left(up_to, rank)] / 1000
 
     return Latencies(
-        mean_ms=float(histogram.get_mean_value()) / 1000,
+        mean_ms=sum(latency_us * count for latency_us, count in counts.items()) / total / 1000,
         p50_ms=percentile_ms(50),
         p90_ms=percentile_ms(90),
         p99_ms=percentile_ms(99),

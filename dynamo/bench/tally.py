@@ -1,8 +1,7 @@
 """Counts the results of requests: latencies, statuses and failures, in total and per second. Pure.
 
 Recording must be cheap, as the load generator often shares a machine with the nodes. So latencies
-are appended to arrays, and histograms are made at the end: recording into a histogram costs 0.9 us,
-an append 0.05 us.
+are appended to arrays and counted in bulk, and percentiles are computed at the end.
 """
 
 from array import array

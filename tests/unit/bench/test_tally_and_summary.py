@@ -44,11 +44,11 @@ def test_percentiles_are_of_the_requests_that_succeeded() -> None:
     reads, writes = operations["read"].latencies, operations["write"].latencies
     assert reads is not None
     assert writes is not None
-    assert reads.p50_ms == pytest.approx(50, rel=0.002)
-    assert reads.p99_ms == pytest.approx(99, rel=0.002)
-    assert reads.max_ms == pytest.approx(100, rel=0.002)
-    assert reads.mean_ms == pytest.approx(50.5, rel=0.002)
-    assert writes.p50_ms == pytest.approx(500, rel=0.002)
+    assert reads.p50_ms == pytest.approx(50, abs=0.0011)
+    assert reads.p99_ms == pytest.approx(99, abs=0.0011)
+    assert reads.max_ms == pytest.approx(100, abs=0.0011)
+    assert reads.mean_ms == pytest.approx(50.5, abs=0.0011)
+    assert writes.p50_ms == pytest.approx(500, abs=0.0011)
 
 
 def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
