@@ -5,6 +5,7 @@ import random
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS, TYPE_DEFAULTS
@@ -12,6 +13,7 @@ from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import seated
+from dynamo.node.membership import joining
 from dynamo.node.node import Node
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
@@ -90,7 +92,8 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, **settings):
     await node.start()
     try:
         if joins:
-            await node.joined()
+            with patch.object(joining, "CHECK_S", 0.001):  # else most of a test's time
+                await node.joined()
         yield node
     finally:
         await node.stop()
