@@ -25,12 +25,10 @@ from chaos.model.links import (
     Link,
     LinkState,
     Step,
-    Toxic,
     Way,
     after,
     all_links,
     cut,
-    disturb,
     state,
     steps,
 )
@@ -171,15 +169,6 @@ class Mesh:
             MeshError: it did not come about.
         """
         return await self.apply(name, cut(frozenset(ways), kind, self.links))
-
-    async def toxify(self, name: str, links: Iterable[Link], *toxics: Toxic) -> Edge:
-        """Put toxics on links, beside what is there, until `heal(name)`.
-
-        Raises:
-            SettingError: there is no such link.
-            MeshError: it did not come about.
-        """
-        return await self.apply(name, disturb(name, links, toxics))
 
     async def apply(self, name: str, effect: Effect) -> Edge:
         """Have a fault of this name, in place of one that there is.

@@ -115,11 +115,6 @@ class Causality:
                 gone |= reduce(and_, pasts)
         return self._set(gone)
 
-    def maximal(self, writes: Iterable[int]) -> frozenset[int]:
-        """Those that are not certainly below another of them."""
-        chosen = frozenset(writes)
-        return chosen - self.certainly_below(chosen)
-
     # -- contexts --------------------------------------------------------------------------------
 
     def _work_out(self, operation: Operation) -> None:

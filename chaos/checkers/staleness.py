@@ -9,7 +9,7 @@ last read that still missed it?
 """
 
 import math
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -189,50 +189,6 @@ def figures(trial: Trial) -> tuple[Figure, ...]:
     return tuple(
         Figure(label=f"stale reads, {mode}", measured=found.percent, unit="%", trial=trial.name)
         for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items()
-    )
-
-
-# ---- by the time since the acknowledgement
-
-
-class Freshness(NamedTuple):
-    """Reads about equally long after an acknowledgement.
-
-    Attributes:
-        after_s: how long, each read's; for a prediction of exactly these.
-        fresh: how many of them showed the newest acknowledged write.
-    """
-
-    after_s: tuple[float, ...]
-    fresh: int
-
-    @property
-    def percent(self) -> float:
-        """How many percent showed it; 0 if there were no reads."""
-        return 100 * self.fresh / len(self.after_s) if self.after_s else 0.0
-
-
-def freshness(seen: Iterable[ReadCheck], edges_s: Sequence[float]) -> tuple[Freshness, ...]:
-    """How often the newest write was shown, by the time since it was acknowledged.
-
-    Meant for objects with one writer, where the newest write is the one to see.
-
-    Args:
-        seen: reads.
-        edges_s: ascending; there is a result for each two neighbours, of the reads from the one on
-            and before the other. Reads outside are not counted.
-    """
-    heaps: list[list[ReadCheck]] = [[] for _ in edges_s[1:]]
-    for read_check in seen:
-        heap = bisect_right(edges_s, read_check.since_newest_s) - 1
-        if read_check.newest is not None and 0 <= heap < len(heaps):
-            heaps[heap].append(read_check)
-    return tuple(
-        Freshness(
-            after_s=tuple(read_check.since_newest_s for read_check in heap),
-            fresh=sum(read_check.shows_newest for read_check in heap),
-        )
-        for heap in heaps
     )
 
 

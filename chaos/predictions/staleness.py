@@ -1,8 +1,8 @@
 """How often a read shows the last write: probabilistically bounded staleness.
 
 After Bailis, Venkataraman, Franklin, Hellerstein and Stoica, "Probabilistically Bounded Staleness
-for Practical Partial Quorums" (VLDB 2012). Closed forms for quorums drawn at random, and for the
-time since the acknowledgement a Monte Carlo simulation of their WARS model, from measured delays:
+for Practical Partial Quorums" (VLDB 2012). This is a Monte Carlo simulation of their WARS model,
+from measured delays:
 
     W  until a write can be read at a replica         R  until a read has come to a replica
     A  from there until the coordinator has its ack   S  from there until the answer is back
@@ -22,9 +22,8 @@ must be measured under the load for which staleness is predicted; what a link wa
 less than what a message in a queue behind others waits.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from math import comb, sqrt
 from typing import Final
 
 import numpy as np
@@ -35,22 +34,6 @@ Seconds = NDArray[np.float64]
 
 NO_TIME: Final[Seconds] = np.zeros(1)
 """What takes place inside one node."""
-
-
-# ---- closed forms
-
-
-def chance_of_missing(n: int, r: int, w: int) -> float:
-    """That R replicas drawn at random are none of the W that have the last write."""
-    return comb(n - w, r) / comb(n, r)
-
-
-def chance_of_missing_versions(n: int, r: int, w: int, versions: int) -> float:
-    """That they miss each of the last so many writes, if every write has drawn its W anew."""
-    return chance_of_missing(n, r, w) ** versions
-
-
-# ---- time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -95,7 +78,7 @@ class Visibility:
     """
 
     def __init__(self, visible_after_s: Seconds) -> None:
-        """Made by `visibility` and `pooled`.
+        """Made by `visibility`.
 
         Args:
             visible_after_s: of each trial, how long after the acknowledgement a read had to be sent
@@ -107,24 +90,9 @@ class Visibility:
     def trials(self) -> int:
         return len(self._visible_after_s)
 
-    @property
-    def visible_after_s(self) -> Seconds:
-        """Of each trial, ascending; below 0 where any read would have been consistent."""
-        return self._visible_after_s
-
     def chance(self, after_s: float) -> float:
         """That a read so long after the acknowledgement is consistent, 0 to 1."""
         return int(np.searchsorted(self._visible_after_s, after_s, side="right")) / self.trials
-
-    def mean_chance(self, after_s: Sequence[float]) -> float:
-        """The same for reads at several times, together; for reads as they were really sent."""
-        seen = np.searchsorted(self._visible_after_s, np.asarray(after_s), side="right")
-        return float(seen.mean()) / self.trials
-
-    def standard_error(self, after_s: float) -> float:
-        """How far `chance` is off, typically, for the trials being so few."""
-        chance = self.chance(after_s)
-        return sqrt(chance * (1 - chance) / self.trials)
 
 
 def visibility(
@@ -152,11 +120,6 @@ def visibility(
     return Visibility(_earliest(visible_s - came_s, back_s <= until_s))
 
 
-def pooled(parts: Sequence[Visibility]) -> Visibility:
-    """Objects and coordinators that are equally likely, together; of each as many trials."""
-    return Visibility(np.concatenate([part.visible_after_s for part in parts]))
-
-
 def _drawn(samples: Sequence[Seconds], rng: np.random.Generator, trials: int) -> Seconds:
     """A row for each replica, a column for each trial."""
     return np.stack([rng.choice(own, trials) for own in samples])
@@ -166,27 +129,3 @@ def _earliest(needed_s: Seconds, answers: NDArray[np.bool_]) -> Seconds:
     """When the first replica that answers has the write."""
     earliest_s: Seconds = np.where(answers, needed_s, np.inf).min(axis=0)
     return earliest_s
-
-
-# ---- from links to legs
-
-
-def legs(
-    delays_s: Mapping[tuple[str, str], Seconds], coordinator: str, replicas: Sequence[str]
-) -> tuple[tuple[Seconds, ...], tuple[Seconds, ...]]:
-    """The ways to each replica and back, from the delays of directed links.
-
-    Args:
-        delays_s: samples by source and target. What is not measured, and what stays inside a node,
-            takes no time.
-        coordinator: where requests come from.
-        replicas: in the order of the result.
-    """
-    return (
-        tuple(_link(delays_s, coordinator, node) for node in replicas),
-        tuple(_link(delays_s, node, coordinator) for node in replicas),
-    )
-
-
-def _link(delays_s: Mapping[tuple[str, str], Seconds], source: str, target: str) -> Seconds:
-    return delays_s.get((source, target), NO_TIME)

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from chaos.model.links import (
     Stream,
     bandwidth,
     between,
+    disturb,
     isolate,
     latency,
     one_way,
@@ -123,6 +123,10 @@ async def network(
             await made.close()
 
 
+async def toxify(mesh, name, links, *toxics):
+    return await mesh.apply(name, disturb(name, links, toxics))
+
+
 @pytest.fixture
 async def net(toxiproxy: Api) -> AsyncIterator[Network]:
     async with network(toxiproxy) as made:
@@ -203,7 +207,7 @@ async def test_a_cut_of_clients_leaves_the_nodes_alone(net: Network) -> None:
 @pytest.mark.parametrize("kind", CutKind)
 async def test_a_latency_stays_while_a_cut_comes_and_goes(net: Network, kind: CutKind) -> None:
     slow = latency(UP, 20, 5)
-    await net.mesh.toxify("wan", net.mesh.node_links, slow)
+    await toxify(net.mesh, "wan", net.mesh.node_links, slow)
     before = await net.mesh.states()
     await net.mesh.cut("pair", between(N1, N2), kind)
     assert await net.ask(N1, N2) is not Answer.OK
@@ -239,10 +243,10 @@ async def test_what_two_cuts_share_is_healed_with_the_last(
 
 async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network) -> None:
     await asyncio.gather(
-        net.mesh.toxify("wan", net.mesh.node_links, latency(UP, 1)),
+        toxify(net.mesh, "wan", net.mesh.node_links, latency(UP, 1)),
         net.mesh.cut("one", between(N1, N2), CutKind.DROP),
         net.mesh.cut("two", between(N1, N2), CutKind.REFUSE),
-        net.mesh.toxify("thin", [Link(N4, N3)], bandwidth(DOWN, 50)),
+        toxify(net.mesh, "thin", [Link(N4, N3)], bandwidth(DOWN, 50)),
     )
     states = await net.mesh.states()
     assert not states[Link(N1, N2)].enabled
@@ -258,8 +262,8 @@ async def test_faults_that_begin_at_the_same_moment_all_come_about(net: Network)
 
 async def test_a_fault_of_the_same_name_takes_the_place_of_the_other(net: Network) -> None:
     link = Link(N1, N2)
-    await net.mesh.toxify("wan", [link], latency(UP, 5), latency(DOWN, 5))
-    await net.mesh.toxify("wan", [link], latency(UP, 9))
+    await toxify(net.mesh, "wan", [link], latency(UP, 5), latency(DOWN, 5))
+    await toxify(net.mesh, "wan", [link], latency(UP, 9))
     assert (await net.mesh.states())[link].toxics == {"wan.latency_upstream": latency(UP, 9)}
 
 
@@ -270,7 +274,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     net: Network,
 ) -> None:
     links = [Link(N1, N2)]
-    await net.mesh.toxify("wan", links, latency(UP, 5))
+    await toxify(net.mesh, "wan", links, latency(UP, 5))
     connection = await net.dial(N1, N2)
     assert await connection.ask() is Answer.OK
     await net.mesh.cut("pair", one_way([N1], [N2]), CutKind.STALL)
@@ -279,8 +283,8 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
         await connection.send(FRAME)
         await asyncio.sleep(0.02)  # so that they go in pieces of their own
     async with asyncio.timeout(10):
-        await net.mesh.toxify("wan", links, latency(UP, 9))
-        await net.mesh.toxify("thin", links, bandwidth(UP, 50))
+        await toxify(net.mesh, "wan", links, latency(UP, 9))
+        await toxify(net.mesh, "thin", links, bandwidth(UP, 50))
         await net.mesh.heal("wan")
         assert net.got[N2] == before, "nothing slipped through"
         await net.mesh.heal("pair")
@@ -391,7 +395,7 @@ async def test_what_does_not_exist_is_refused(net: Network, toxiproxy: Api) -> N
     with pytest.raises(SettingError, match="no fault 'b'"):
         await net.mesh.heal("b")
     with pytest.raises(SettingError, match="n1>n9"):
-        await net.mesh.toxify("wan", [Link(N1, "n9")], latency(UP, 5))
+        await toxify(net.mesh, "wan", [Link(N1, "n9")], latency(UP, 5))
     for nodes, clients in (([N1, N1], []), ([N1], ["n1"]), ([NodeId("a/b")], [])):
         with pytest.raises(SettingError):
             Mesh(toxiproxy, [NodePorts(n, 1, 2) for n in nodes], clients, clock_s=float)
@@ -399,7 +403,7 @@ async def test_what_does_not_exist_is_refused(net: Network, toxiproxy: Api) -> N
         Mesh(toxiproxy, [NodePorts(N1, 1, 2)], clock_s=float, bypassed=[Link(N1, "n9")])
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of open connections")
+@pytest.mark.linux
 async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) -> None:
     connection = await net.dial(N1, N2)
     assert await connection.ask() is Answer.OK

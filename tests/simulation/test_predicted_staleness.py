@@ -8,7 +8,7 @@ from itertools import combinations
 import numpy as np
 import pytest
 
-from chaos.predictions.staleness import Reading, Writing, legs, visibility
+from chaos.predictions.staleness import NO_TIME, Reading, Writing, visibility
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
@@ -24,6 +24,14 @@ OPTIONS = Options(
     weather=Weather(split_share=0),
     settings=replace(Options().settings, read_repair=False, anti_entropy=False),
 )
+
+
+def legs(delays_s, coordinator, replicas):
+    """The ways to each replica and back, from the delays of directed links."""
+    return (
+        tuple(delays_s.get((coordinator, node), NO_TIME) for node in replicas),
+        tuple(delays_s.get((node, coordinator), NO_TIME) for node in replicas),
+    )
 
 
 def delay_links(world, rng):

@@ -28,7 +28,7 @@ def test_a_write_is_above_what_its_context_showed_and_above_what_that_replaced()
     z = told.write("z", after=told.read(y))
     order = _order(told)
     assert order.certain_ancestors(z.index) == order.possible_ancestors(z.index) == _are(x, y)
-    assert order.maximal(_are(x, y, z, unseen)) == _are(z, unseen)
+    assert order.certainly_below(_are(x, y, z, unseen)) == _are(x, y)
     assert order.certainly_gone() == _are(x)
 
 

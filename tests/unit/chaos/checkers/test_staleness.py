@@ -8,7 +8,6 @@ from chaos.checkers.staleness import (
     ReadCheck,
     Spread,
     by_mode_and_side,
-    freshness,
     read_checks,
     settling,
     spread,
@@ -183,20 +182,6 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
     assert sums[SIBLINGS.name, "B"].behind_s.most == 3
     assert staleness(within(seen, 4, 6)).percent == 100
     assert staleness(()).percent == 0
-
-
-def test_freshness_is_counted_by_the_time_since_the_newest_acknowledgement() -> None:
-    story = ByHand()
-    story.get(from_s=0, until_s=0.5)
-    story.put("x", 0, 1)
-    story.get(from_s=1.5, until_s=2)
-    story.get("x", from_s=1.75, until_s=2)
-    story.get("x", from_s=3, until_s=4)
-    early, late = freshness(read_checks(story.operations, MODES), (0, 1, 10))
-    assert early.after_s == (0.5, 0.75)
-    assert early.percent == 50
-    assert late.after_s == (2,)
-    assert late.percent == 100
 
 
 def test_a_write_has_settled_with_the_last_read_that_missed_it() -> None:

@@ -1,7 +1,7 @@
 """Probabilistically bounded staleness, held against closed forms and known tables."""
 
 from collections.abc import Sequence
-from math import exp
+from math import exp, sqrt
 
 import numpy as np
 import pytest
@@ -12,10 +12,6 @@ from chaos.predictions.staleness import (
     Seconds,
     Visibility,
     Writing,
-    chance_of_missing,
-    chance_of_missing_versions,
-    legs,
-    pooled,
     visibility,
 )
 
@@ -46,15 +42,6 @@ def _wars(r: int, w: int) -> Visibility:
 
 
 @pytest.mark.parametrize(
-    ("n", "r", "w", "chance"),
-    [(3, 1, 1, 2 / 3), (3, 1, 2, 1 / 3), (3, 2, 1, 1 / 3), (3, 2, 2, 0), (3, 1, 3, 0)],
-)
-def test_random_quorums_miss_a_write_as_counted(n: int, r: int, w: int, chance: float) -> None:
-    assert chance_of_missing(n, r, w) == pytest.approx(chance)
-    assert chance_of_missing_versions(n, r, w, 2) == pytest.approx(chance**2)
-
-
-@pytest.mark.parametrize(
     ("r", "w", "chances"),
     [
         (1, 1, (0.42, 0.65, 0.78, 0.997)),
@@ -76,7 +63,7 @@ def test_one_replica_read_at_once_is_as_consistent_as_its_delay_says() -> None:
     curve = visibility(writing, reading, _rng())
     for after_ms in (0, 5, 20):
         expected = 1 - exp(-after_ms / 10)
-        error = 4 * max(curve.standard_error(after_ms * MS), 0.002)
+        error = 4 * max(sqrt(expected * (1 - expected) / curve.trials), 0.002)
         assert curve.chance(after_ms * MS) == pytest.approx(expected, abs=error)
 
 
@@ -98,23 +85,6 @@ def test_the_way_of_answer_and_question_is_time_gained() -> None:
     assert curve.chance(7.1 * MS) == 1
 
 
-def test_curves_of_several_objects_are_pooled() -> None:
-    early, late = Visibility(np.full(30, 0.0)), Visibility(np.full(10, 1.0))
-    both = pooled((late, early))
-    assert both.trials == 40
-    assert both.chance(0.5) == 0.75
-    assert both.mean_chance((0.5, 2.0)) == pytest.approx(0.875)
-    assert both.standard_error(0.5) == pytest.approx((0.75 * 0.25 / 40) ** 0.5)
-
-
-def test_legs_are_the_directed_links_of_a_coordinator() -> None:
-    out, primary = np.full(2, 1 * MS), np.full(2, 2 * MS)
-    there_s, back_s = legs({("n1", "n2"): out, ("n2", "n1"): primary}, "n1", ("n1", "n2"))
-    assert there_s[0] is NO_TIME
-    assert there_s[1] is out
-    assert back_s[1] is primary
-
-
 def test_the_same_seed_gives_the_same_curve() -> None:
     one, other = _wars(1, 1), _wars(1, 1)
-    assert np.array_equal(one.visible_after_s, other.visible_after_s)
+    assert all(one.chance(ms * MS) == other.chance(ms * MS) for ms in range(50))
