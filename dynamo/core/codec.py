@@ -32,7 +32,7 @@ import msgspec
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Context, Entry, Heads, Siblings
-from dynamo.core.values import Link, Value
+from dynamo.core.values import TOUCH_TYPE, Link, Value
 from dynamo.errors import BadRequest, CodecError
 
 CONTEXT_COUNTER_MAX = 2**48
@@ -49,6 +49,9 @@ CONTEXT_ACTORS_MAX = 4096
 VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
 malformed head can claim: msgpack allocates the declared length of every nested array."""
+
+TOUCHED: Final = -1
+"""From `written_death_ms`: the state has a touch, so its values must be decoded."""
 
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
@@ -215,24 +218,39 @@ def supersedes(newer: bytes, held: bytes) -> bool:
 
 
 def only_tombstones(encoded: bytes) -> bool:
-    """Whether encoded siblings have values and all of them are tombstones.
+    """Whether encoded siblings have values and all of them are tombstones. Never raises."""
+    return written_death_ms(encoded) == 0
 
-    Decodes nothing: `deleted` is the last byte of each value's head. Never raises; malformed values
-    are no tombstones.
+
+def written_death_ms(encoded: bytes) -> int | None:
+    """The latest instant of expiry that encoded siblings were written with, or `TOUCHED`.
+
+    0 if all are tombstones. None if one never expires or is malformed, or if there is none. Every
+    stored state comes by here, so only heads of level 2 are decoded. Never raises.
     """
     end = len(encoded)
+    latest_ms: int | None = 0
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
             size, head = _lengths_at(encoded, at)
-            # Two lengths of 4 bytes precede the head; its last byte is at 4 + 4 + head - 1.
-            if encoded[at + 7 + head] != _TRUE or not 0 < head <= size - _U32_BYTES:
-                return False
+            if not 0 < head <= size - _U32_BYTES:
+                return None
+            if encoded[at + 8] == _LONG:
+                kind, _, _, _, _, _, at_ms, _, deleted = _decode_head(
+                    encoded[at + 8 : at + 8 + head]
+                )
+                if deleted and kind == TOUCH_TYPE:
+                    return TOUCHED
+                if not deleted and latest_ms is not None:
+                    latest_ms = None if at_ms is None else max(at_ms, latest_ms, 1)
+            elif encoded[at + 7 + head] != _TRUE:
+                latest_ms = None
             at += _U32_BYTES + size
             if at >= end:
-                return at == end
-    except (struct.error, IndexError):
-        return False
+                return latest_ms if at == end else None
+    except (struct.error, IndexError, CodecError):
+        return None
 
 
 # -- contexts ------------------------------------------------------------------------------------
@@ -302,6 +320,11 @@ def encode_value(value: Value) -> bytes:
     # Without the body: msgpack's buffer never shrinks, so it would keep the size of the largest.
     packed: bytes = _pack_head(head)
     return b"".join((_U32.pack(len(packed)), packed, state, value.body))
+
+
+def is_of_level_2(value: bytes) -> bool:
+    """Whether an encoded value expires, is a touch, or has the state of a data type."""
+    return len(value) > _U32_BYTES and value[_U32_BYTES] == _LONG
 
 
 def decode_value(data: bytes) -> Value:

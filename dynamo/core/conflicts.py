@@ -31,8 +31,8 @@ from dynamo.core.codec import (
     decode_siblings,
     decode_value,
     encode_value,
-    only_tombstones,
 )
+from dynamo.core.expiry import is_dead, values_of
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts
@@ -82,6 +82,9 @@ def apply_policy(
 def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Value]]:
     """The values that a read returns, tombstones included; in the same order on every node.
 
+    Expired values are included too. If they were left out before the newest is chosen, an expiry
+    would uncover the value that was hidden behind it.
+
     Raises:
         CodecError: a stored value is malformed.
     """
@@ -89,7 +92,7 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
         [(actor, (counter, live))] = state.entries.items()
         if len(live) == 1:
             return [(Dot(actor, counter), decode_value(live[0]))]
-    values = [(dot, decode_value(encoded)) for dot, encoded in state.dots()]
+    values = values_of(state)
     if len(values) < 2 or conflicts is Conflicts.SIBLINGS:
         return values
     return [max(values, key=_time_and_dot)]
@@ -117,25 +120,25 @@ class Liveness(enum.Enum):
     """The answer depends on which of these values other replicas know to be gone."""
 
 
-def liveness(encoded: bytes, conflicts: Conflicts) -> Liveness:
-    """Whether the key of these encoded siblings is live.
+def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
+    """Whether the key of these encoded siblings is live at a cluster time.
 
-    Unsettled if reads return only the newest value and the siblings hold both a value and a
-    tombstone: a write with a slow wall clock may have replaced the newest one on another replica.
+    Unsettled if reads return only the newest value and the siblings hold both a live and a dead
+    one: a write with a slow wall clock may have replaced the newest one on another replica.
 
     Listing calls this for every key, so values are decoded only in that case.
 
     Raises:
         CodecError: the siblings or a value are malformed.
     """
-    if only_tombstones(encoded):
+    if is_dead(encoded, now_ms):
         return Liveness.DEAD
     clock = decode_clock(clock_of(encoded))
     values = sum(counter - gone for counter, gone in clock.entries.values())
     if values < 2 or conflicts is Conflicts.SIBLINGS:
         return Liveness.LIVE if values else Liveness.DEAD
     state = decode_siblings(encoded)
-    is_mixed = any(decode_value(value).deleted for _, value in state.dots())
+    is_mixed = not all(value.is_alive(now_ms) for _, value in values_of(state))
     return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
 
 

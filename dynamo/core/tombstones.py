@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from dynamo.core.ids import Key, decode_key
 
@@ -45,18 +46,32 @@ class TombstoneReport:
     waits: Sequence[TombstoneWait]
 
 
+class ExpiredKeys(NamedTuple):
+    """The expired copies on one node that are not collected yet.
+
+    Attributes:
+        obstacle: why none of them can be collected; "" if they only wait for their turn.
+    """
+
+    keys: int = 0
+    size_bytes: int = 0
+    obstacle: str = ""
+
+
 @dataclass(slots=True)
 class TombstoneTally:
     """Counts what one pass over the tombstones finds.
 
     Attributes:
         owned: number left to collect after this pass.
+        collected: number collected in this pass.
         oldest_ms: since when the oldest of them waits; None if there is none.
         counts: number of waiting keys, by reason.
         samples: some encoded keys for each reason.
     """
 
     owned: int = 0
+    collected: int = 0
     oldest_ms: int | None = None
     counts: Counter[str] = field(default_factory=Counter)
     samples: dict[str, list[bytes]] = field(default_factory=dict)

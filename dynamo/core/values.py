@@ -5,6 +5,9 @@ from dataclasses import dataclass
 Link = tuple[bytes, bytes, bytes]
 """Bucket, key and tag of a link to another object (Riak's `Link` header)."""
 
+TOUCH_TYPE = "touch"
+"""The content type of a tombstone that is a touch (`touches.py`). Other tombstones have none."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Value:
@@ -41,3 +44,12 @@ class Value:
     def is_alive(self, now_ms: int) -> bool:
         """Whether this is no tombstone and has not expired at this cluster time."""
         return not self.deleted and (self.expires_at_ms is None or now_ms < self.expires_at_ms)
+
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether this is neither a tombstone nor alive."""
+        return not self.deleted and not self.is_alive(now_ms)
+
+    @property
+    def is_touch(self) -> bool:
+        """Whether this is no value, but changes when its siblings expire."""
+        return self.deleted and self.content_type == TOUCH_TYPE

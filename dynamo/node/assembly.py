@@ -25,6 +25,7 @@ from dynamo.node.elasticity import Elasticity
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
 from dynamo.node.membership.bucket_types import BucketTypes
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.joining import Joining
@@ -70,6 +71,7 @@ class Assembly(ABC):
         rng: the source of all randomness.
         wall_ms: the wall clock in milliseconds. Its time stamps are shown to clients, and order
             writes in buckets that want this.
+        cluster_ms: the time by which values expire; a majority corrects a wrong wall clock.
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
         listing: lists keys and buckets.
@@ -121,6 +123,10 @@ class Assembly(ABC):
 
         # The order matters: later parts use earlier ones, and some draw from `rng`.
         self.view = self._make_view()
+        self._time = ClusterTime(
+            self.view, lambda *request: self.dispatch.send(*request), self._loop.time, wall_ms
+        )
+        self.cluster_ms = self._time.now_ms
         self._memory = FactStore(engine, self.view.facts)
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
@@ -161,6 +167,7 @@ class Assembly(ABC):
             self._tasks,
             self._memory,
             self._own,
+            self._time,
             self.stores,
             self.replica,
             self._make_batch_answers(),
@@ -215,6 +222,7 @@ class Assembly(ABC):
             self.stores.hints,
             self.stats.counters,
             self.wall_ms,
+            self.cluster_ms,
             partitions=self.cluster.partitions,
             refill=self.stores.refill,
         )
@@ -304,6 +312,7 @@ class Assembly(ABC):
             self.stores.objects,
             self.rng.randbytes,
             self._loop.time,
+            self.cluster_ms,
             known=self.stores.known,
             siblings_max=self.config.siblings_max,
             siblings_bytes_max=self.config.siblings_bytes_max,
@@ -321,6 +330,7 @@ class Assembly(ABC):
             self.rng,
             self._loop.time,
             self.wall_ms,
+            self.cluster_ms,
             self.config,
             is_serving=lambda: self.serving,
             versions=self._versions,
@@ -336,6 +346,7 @@ class Assembly(ABC):
             send=batches.send,
             counters=self.stats.counters,
             stopwatch_s=self.stopwatch_s,
+            cluster_ms=self.cluster_ms,
             replica_timeout_s=self.config.replica_timeout_s,
             stragglers_s_max=self.cluster.stragglers_s_max,
             read_repair=self.config.read_repair,
@@ -359,6 +370,7 @@ class Assembly(ABC):
             self._send,
             self.coordinator.get,
             self._loop.time,
+            self.cluster_ms,
             replica_timeout_s=self.config.replica_timeout_s,
         )
 

@@ -7,6 +7,7 @@ other, but work on the same stores, so some can be switched off while the others
 import random
 from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 from dynamo.config import NodeConfig
 from dynamo.node.calls import Send
@@ -27,8 +28,12 @@ from dynamo.node.sync.pulling import Pulling
 from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import Tombstones
+from dynamo.node.tombstones.expired import Expired
 from dynamo.node.tombstones.questions import Questions
 from dynamo.node.tombstones.rounds import Rounds
+from dynamo.storage.tombstones import KeyList
+
+_Collector = TypeVar("_Collector", bound=Tombstones)
 
 
 class Maintenance:
@@ -43,6 +48,7 @@ class Maintenance:
         orphans: drops keys of which this node is no replica.
         scrubbing: checks the disk.
         tombstones: forgets deleted keys.
+        expired: forgets expired keys.
         divergence: reports whether all replicas are equal.
     """
 
@@ -56,6 +62,7 @@ class Maintenance:
         rng: random.Random,
         clock_s: Callable[[], float],
         wall_ms: Callable[[], int],
+        cluster_ms: Callable[[], int],
         config: NodeConfig,
         *,
         is_serving: Callable[[], bool],
@@ -73,6 +80,7 @@ class Maintenance:
             rng: chooses the order of comparisons.
             clock_s: the loop's clock.
             wall_ms: the wall clock, for the age of hints and the pacer's lulls.
+            cluster_ms: the time by which values expire.
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
@@ -142,24 +150,28 @@ class Maintenance:
         rounds = Rounds(
             view,
             send,
-            is_needed=lambda: stores.deleted.held > 0,
+            is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
             settle_s=settle_s,
             call_timeout_s=call_timeout_s,
         )
-        self.tombstones = Tombstones(
-            view,
-            stores.deleted,
-            stores.objects,
-            stores.watch,
-            rounds,
-            partial(Questions, view, send, call_timeout_s=call_timeout_s),
-            self.pacer,
-            Allowance(
-                clock_s, lambda: stores.deleted.stored, units_each=2.0, spread_s=3 * settle_s
-            ),
-            counters,
-            collects=config.tombstone_collection,
-        )
+
+        def collector(kind: type[_Collector], listed: KeyList) -> _Collector:
+            return kind(
+                view,
+                listed,
+                stores.objects,
+                stores.watch,
+                rounds,
+                partial(Questions, view, send, call_timeout_s=call_timeout_s),
+                self.pacer,
+                Allowance(clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s),
+                counters,
+                cluster_ms,
+                collects=config.tombstone_collection,
+            )
+
+        self.tombstones = collector(Tombstones, stores.deleted)
+        self.expired = collector(Expired, stores.deleted.expiring)
         self.divergence = Divergence(view, stores.trees, send, rng, call_timeout_s=call_timeout_s)
         tombstone_answers = TombstoneAnswers(
             view,
@@ -167,6 +179,7 @@ class Maintenance:
             stores.hints,
             stores.trees,
             stores.watch,
+            cluster_ms,
             forget_detached=versions.forget,
             has_detached=versions.has_detached,
         )
@@ -179,6 +192,7 @@ class Maintenance:
             tombstone_answers,
             self.pulling,
             self.orphans,
+            self.expired,
         ]
         if config.anti_entropy:
             self.parts.append(self.anti_entropy)

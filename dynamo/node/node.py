@@ -133,6 +133,7 @@ class Node(Assembly):
         try:
             await self._joining.join()
             await self._store_membership()
+            await self._time.compare()
             self._serves = True
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:

@@ -38,6 +38,9 @@ class Counters:
     writes_unmet: Annotated[int, "writes that failed their quorum or their deadline"] = 0
     reads_hedged: Annotated[int, "reads that asked more replicas because one was late"] = 0
     objects_fetched: Annotated[int, "whole objects fetched because versions differed"] = 0
+    read_hits: Annotated[int, "reads of clients that found a value"] = 0
+    read_misses: Annotated[int, "reads of clients that found no value"] = 0
+    read_expired: Annotated[int, "misses that found an expired value"] = 0
     stand_ins_asked: Annotated[int, "writes sent to a stand-in because a replica failed"] = 0
 
     vnode_gets: Annotated[int, "reads this node answered as a replica"] = 0
@@ -64,6 +67,7 @@ class Counters:
         int, "keys moved to their primaries, as this node is no replica"
     ] = 0
     tombstones_collected: Annotated[int, "deleted keys forgotten"] = 0
+    expired_keys_collected: Annotated[int, "expired keys forgotten"] = 0
 
     def figures(self) -> list[Figure]:
         """The figures of all counters."""

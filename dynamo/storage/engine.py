@@ -22,6 +22,7 @@ class Table(enum.StrEnum):
     HINT_ORDER = "hint_order"
     TREES = "trees"
     TOMBSTONES = "tombstones"
+    EXPIRIES = "expiries"  # empty at level 1, whose programs refuse a log that names it
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.

@@ -26,10 +26,10 @@ from dynamo.core.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
-    only_tombstones,
     supersedes,
 )
 from dynamo.core.conflicts import is_live
+from dynamo.core.expiry import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import StorageError
@@ -201,11 +201,14 @@ class ObjectStore(ObjectReader):
         """Whether a record is gone without a trace, as when the disk damaged its key."""
         return any(companion.remembers(key) for companion in self._companions)
 
-    def forget(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
+    def forget(
+        self, key: bytes, expected: bytes, on_done: OnCommit, *, is_dead: bool = False
+    ) -> bool:
         """Remove an object if its newest state is still `expected`; returns whether it is.
 
         Only what all other replicas hold may be forgotten. `on_done` is called once the object is
-        durably gone, or soon if it has changed and stays.
+        durably gone, or soon if it has changed and stays. `is_dead`: all replicas agree that its
+        values have expired or are tombstones.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
@@ -213,7 +216,7 @@ class ObjectStore(ObjectReader):
         """
         if bytes(self._minter.actor) in clock_of(expected):  # much cheaper than to decode it
             state = decode_siblings(expected)
-            if is_live(state) or not self._minter.has_minted(state.seen()):
+            if (not is_dead and is_live(state)) or not self._minter.has_minted(state.seen()):
                 # The next write of the key begins from nothing. By the same actor, its clock would
                 # say that a value which lives on elsewhere was seen and replaced; and replicas that
                 # know higher dots of the actor would take the write for one that they have seen.
@@ -227,12 +230,12 @@ class ObjectStore(ObjectReader):
         return is_expected
 
     def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
-        """Like `forget`, for a tombstone that all replicas are about to forget."""
-        if self.forget(key, tombstone, on_done):
+        """Like `forget`, for a dead state that all replicas are about to forget."""
+        if self.forget(key, tombstone, on_done, is_dead=True):
             self._collected.add(key, tombstone, asyncio.get_running_loop().time())
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
-        return only_tombstones(state) and self._collected.has(
+        return death_ms(state) is not None and self._collected.has(
             key, state, asyncio.get_running_loop().time()
         )
 

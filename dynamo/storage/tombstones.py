@@ -1,42 +1,139 @@
-"""Lists which of a node's objects are tombstones, and since when.
+"""Lists which of a node's objects are dead or will be, so that they can be collected.
 
-An entry has the place of its object, in a table of its own, so that a partition's tombstones are
-found without reading its objects. It is stored and removed in the batch that changes the object.
+There are two lists, each in a table of its own: tombstones, and states whose values all expire. An
+entry has the place of its object, so that those of a partition are found without reading its
+objects. It is stored and removed in the batch that changes the object. A table ordered by time
+would cost a further removal for each write.
 
-    entry    time in ms (8 bytes) | encoded key    the key only if the place does not hold all of it
+    tombstone    since when (8 bytes) | encoded key
+    expiry       instant of death (8 bytes) | size of the state (4 bytes) | encoded key
 
-Every tombstone has an entry. There may be entries without a tombstone, because a batch is made for
-the state before it, whose commit may fail, and because a record may become unreadable. Whoever
-reads an entry compares it with the object, and removes it if there is no tombstone (`strike`).
+The key is there only if the place does not hold all of it.
+
+Every such object has an entry. There may be entries without one, because a batch is made for the
+state before it, whose commit may fail, and because a record may become unreadable. Whoever reads an
+entry compares it with the object, and removes it if the object belongs elsewhere (`strike`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.core.codec import only_tombstones
+from dynamo.core.expiry import death_ms
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of
 
-_SINCE_BYTES = 8
+_TIME_BYTES = 8
+_SIZE_BYTES = 4
 
 
 class Tombstone(NamedTuple):
-    """A deleted key.
+    """A key that is deleted or expires.
 
     Attributes:
         key: encoded.
-        since_ms: when the tombstone was stored here, by the wall clock.
+        since_ms: when the tombstone was stored here, by the wall clock; or the instant of expiry.
+        size_bytes: of a state that expires; 0 for tombstones.
     """
 
     key: bytes
     since_ms: int
+    size_bytes: int = 0
 
 
-class TombstoneStore:
-    """The list of one node's tombstones, a `Companion` of its objects. Keys are encoded.
+class KeyList:
+    """One of the two lists. Keys are encoded.
 
     Attributes:
-        stored: how many tombstones were stored since it was opened.
+        stored: how many entries were stored since it was opened.
+    """
+
+    def __init__(self, engine: Engine, table: Table, place: Callable[[bytes], bytes]) -> None:
+        self.stored = 0
+        self._engine = engine
+        self._table = table
+        self._place = place
+        self._key_at = _TIME_BYTES + _SIZE_BYTES * (table is Table.EXPIRIES)
+
+    @property
+    def held(self) -> int:
+        """How many entries there are.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        return self._engine.count(self._table)
+
+    def partitions(self) -> Iterator[int]:
+        """The partitions that have entries, in order, read as they are taken.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        start: bytes | None = b""
+        while start is not None and (rows := self._engine.scan(self._table, start, None, 1)):
+            prefix = rows[0][0][:PARTITION_BYTES]
+            yield int.from_bytes(prefix, "big")
+            start = after_prefix(prefix)
+
+    def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
+        """Entries of a partition, in the order of their places.
+
+        Args:
+            partition: which.
+            after: the end of the page before; b"" for the first page.
+            limit: the most entries to read; damaged ones are left out.
+
+        Returns:
+            The entries, and the end of the page; b"" if it is the last.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        prefix = partition_prefix(partition)
+        stop = after_prefix(prefix)
+        rows = self._engine.scan(self._table, after or prefix, stop, limit + 2)
+        if rows and rows[0][0] == after:
+            del rows[0]
+        more = len(rows) > limit
+        found = [self._decoded(place, entry) for place, entry in rows[:limit]]
+        return [one for one in found if one is not None], rows[limit - 1][0] if more else b""
+
+    def strike(self, key: bytes, on_done: OnCommit) -> None:
+        """Remove a wrong entry. No change of the object may be on its way.
+
+        Raises:
+            Overloaded: too much waits for the disk; nothing was removed.
+        """
+        self._engine.commit([self.delete(key)], on_done)
+
+    def is_for(self, state: bytes) -> bool:
+        """Whether an encoded state belongs in this list."""
+        at_ms = death_ms(state)
+        return at_ms is not None and (at_ms > 0) is (self._table is Table.EXPIRIES)
+
+    def put(self, place: bytes, key: bytes, facts: bytes) -> Put:
+        """The operation that stores an entry."""
+        return Put(self._table, place, facts + key if len(place) == KEY_BYTES_MAX else facts)
+
+    def delete(self, key: bytes) -> Delete:
+        """The operation that removes an entry."""
+        return Delete(self._table, self._place(key))
+
+    def _decoded(self, place: bytes, entry: bytes) -> Tombstone | None:
+        """None if the entry is damaged."""
+        is_cut = len(place) == KEY_BYTES_MAX
+        key = entry[self._key_at :] if is_cut else place[PARTITION_BYTES:]
+        if is_cut and place_of(place[:PARTITION_BYTES], key) != place:
+            return None
+        size_bytes = int.from_bytes(entry[_TIME_BYTES : self._key_at])
+        return Tombstone(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
+
+
+class TombstoneStore(KeyList):
+    """The list of tombstones. As a `Companion` of the objects it keeps both lists.
+
+    Attributes:
+        expiring: the list of states that expire.
     """
 
     def __init__(
@@ -46,114 +143,61 @@ class TombstoneStore:
         wall_ms: Callable[[], int],
         on_gone: Callable[[bytes], None],
     ) -> None:
-        """Serve the list that an engine holds.
+        """Serve the lists that an engine holds.
 
         Args:
-            engine: where it is.
+            engine: where they are.
             partition_of: the partition of an encoded key.
             wall_ms: the time of day.
-            on_gone: called with the place of each object that holds no value any more because it
-                was deleted, handed over or lost; sometimes more than once.
+            on_gone: called with the place of each object that may have replaced a value and can
+                be collected, or that was handed over or lost; sometimes more than once.
         """
-        self.stored = 0
-        self._engine = engine
-        self._partition_of = partition_of
+
+        def place(key: bytes) -> bytes:
+            return place_of(partition_prefix(partition_of(key)), key)
+
+        super().__init__(engine, Table.TOMBSTONES, place)
+        self.expiring = KeyList(engine, Table.EXPIRIES, place)
         self._wall_ms = wall_ms
         self._on_gone = on_gone
-        self._gone = b""  # the place of the change that `along` saw last, if it leaves no value
-
-    @property
-    def held(self) -> int:
-        """How many entries there are.
-
-        Raises:
-            StorageError: the disk cannot be read.
-        """
-        return self._engine.count(Table.TOMBSTONES)
-
-    def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read as they are taken.
-
-        Raises:
-            StorageError: the disk cannot be read.
-        """
-        start: bytes | None = b""
-        while start is not None and (rows := self._engine.scan(Table.TOMBSTONES, start, None, 1)):
-            prefix = rows[0][0][:PARTITION_BYTES]
-            yield int.from_bytes(prefix, "big")
-            start = after_prefix(prefix)
-
-    def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
-        """Tombstones of a partition, in the order of their places.
-
-        Args:
-            partition: which.
-            after: the end of the page before; b"" for the first page.
-            limit: the most entries to read; damaged ones are left out.
-
-        Returns:
-            The tombstones, and the end of the page; b"" if it is the last.
-
-        Raises:
-            StorageError: the disk cannot be read.
-        """
-        prefix = partition_prefix(partition)
-        stop = after_prefix(prefix)
-        rows = self._engine.scan(Table.TOMBSTONES, after or prefix, stop, limit + 2)
-        if rows and rows[0][0] == after:
-            del rows[0]
-        more = len(rows) > limit
-        found = [_tombstone(place, entry) for place, entry in rows[:limit]]
-        return [one for one in found if one is not None], rows[limit - 1][0] if more else b""
-
-    def strike(self, key: bytes, on_done: OnCommit) -> None:
-        """Remove an entry without a tombstone. No change of the object may be on its way.
-
-        Raises:
-            Overloaded: too much waits for the disk; nothing was removed.
-        """
-        self._engine.commit([Delete(Table.TOMBSTONES, self._place(key))], on_done)
-
-    # -- as a companion --------------------------------------------------------------------------
+        # Of the change that `along` saw last: its place if the result can be collected or is
+        # nothing, and the list that it enters.
+        self._gone = b""
+        self._entered: KeyList | None = None
 
     def along(self, key: bytes, before: bytes | None, after: bytes | None) -> Sequence[Operation]:
-        """The change of the entry."""
-        if after is not None and only_tombstones(after):
-            # Even if there was a tombstone before: its commit may have failed.
-            place = self._gone = self._place(key)
-            return (Put(Table.TOMBSTONES, place, self._entry(place, key)),)
-        if before is not None and only_tombstones(before):
-            self._gone = b""
-            return (Delete(Table.TOMBSTONES, self._place(key)),)
-        self._gone = self._place(key) if after is None else b""
-        return ()
+        """The changes of the entries."""
+        at_ms = None if after is None else death_ms(after)
+        was_ms = None if before is None else death_ms(before)
+        left = None if was_ms is None else self.expiring if was_ms else self
+        if after is None or at_ms is None:
+            self._entered = None
+            self._gone = self._place(key) if after is None and left is not self else b""
+            return () if left is None else (left.delete(key),)
+        if at_ms:
+            entered, facts = self.expiring, _time(at_ms) + len(after).to_bytes(_SIZE_BYTES)
+        else:
+            entered, facts = self, _time(self._wall_ms())
+        self._entered, self._gone = entered, self._place(key)
+        # Even if there was an entry before: its commit may have failed.
+        entry = entered.put(self._gone, key, facts)
+        return (entry,) if left is None or left is entered else (entry, left.delete(key))
 
     def changed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
         """The change that `along` was last asked about is on its way to the disk."""
         if self._gone:
-            self.stored += after is not None
             self._on_gone(self._gone)
+            if self._entered is not None:
+                self._entered.stored += 1
 
     def remembers(self, key: bytes) -> bool:
-        """Never: there may be an entry without a tombstone."""
+        """Never: there may be an entry without an object."""
         return False
 
     def in_doubt(self, place: bytes) -> None:
-        """A value may be lost. An entry without a tombstone is removed when it is read."""
+        """A value may be lost. An entry without an object is removed when it is read."""
         self._on_gone(place)
 
-    def _place(self, key: bytes) -> bytes:
-        return place_of(partition_prefix(self._partition_of(key)), key)
 
-    def _entry(self, place: bytes, key: bytes) -> bytes:
-        since = self._wall_ms().to_bytes(_SINCE_BYTES, "big")
-        return since + key if len(place) == KEY_BYTES_MAX else since
-
-
-def _tombstone(place: bytes, entry: bytes) -> Tombstone | None:
-    """The tombstone of an entry; None if the entry is damaged."""
-    is_cut = len(place) == KEY_BYTES_MAX
-    key = entry[_SINCE_BYTES:] if is_cut else place[PARTITION_BYTES:]
-    if is_cut and place_of(place[:PARTITION_BYTES], key) != place:
-        return None
-    return Tombstone(key, int.from_bytes(entry[:_SINCE_BYTES], "big"))
+def _time(at_ms: int) -> bytes:
+    return at_ms.to_bytes(_TIME_BYTES)

@@ -56,6 +56,7 @@ class Listing(Part):
         send: Send,
         get: Get,
         clock_s: Callable[[], float],
+        cluster_ms: Callable[[], int],
         *,
         replica_timeout_s: float,
     ) -> None:
@@ -63,6 +64,7 @@ class Listing(Part):
         self._send = send
         self._get = get
         self._clock_s = clock_s
+        self._cluster_ms = cluster_ms
         self._replica_timeout_s = replica_timeout_s
         self._at_work = 0
 
@@ -207,4 +209,5 @@ class Listing(Part):
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
-        return any(not value.deleted for _, value in visible_values(state, coverage.conflicts))
+        now_ms = self._cluster_ms()
+        return any(value.is_alive(now_ms) for _, value in visible_values(state, coverage.conflicts))

@@ -42,6 +42,7 @@ class Replica(Part):
         hints: HintStore,
         counters: Counters,
         wall_ms: Callable[[], int],
+        cluster_ms: Callable[[], int] | None = None,
         *,
         partitions: int,
         refill: Refill | None = None,
@@ -50,6 +51,7 @@ class Replica(Part):
         self._hints = hints
         self._counters = counters
         self._wall_ms = wall_ms
+        self._cluster_ms = cluster_ms or wall_ms
         self._partitions = partitions
         self._refill = refill
         self._takes_writes = True
@@ -188,15 +190,15 @@ class Replica(Part):
             raise BadRequest(f"{request.policy} is not a conflict policy")
         if self._refill and not (request.stands_in_for or self._refill.is_over):
             raise Corrupted("some keys may have been lost with the disk")
-        policy = Conflicts(request.policy)
+        policy, now_ms = Conflicts(request.policy), self._cluster_ms()
         try:
-            found, last = self._held_keys(request, policy)
+            found, last = self._held_keys(request, policy, now_ms)
         except StorageError as error:
             self._count_failed_read(error)
             raise
         page = KeysPage([], [], last)
         for key, state in found:
-            said = liveness(state, policy) if state else Liveness.UNSETTLED
+            said = liveness(state, policy, now_ms) if state else Liveness.UNSETTLED
             if said is not Liveness.DEAD:
                 page.keys.append(key)
             if said is not Liveness.LIVE:
@@ -204,7 +206,7 @@ class Replica(Part):
         return page
 
     def _held_keys(
-        self, request: ListKeys, policy: Conflicts
+        self, request: ListKeys, policy: Conflicts, now_ms: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """Keys with their states (b"" if damaged), and the last key if there may be more."""
         partition, bucket = request.partition, request.bucket
@@ -219,7 +221,7 @@ class Replica(Part):
                 bucket,
                 after,
                 limit,
-                lambda state: liveness(state, policy) is Liveness.LIVE,
+                lambda state: liveness(state, policy, now_ms) is Liveness.LIVE,
             )
         else:
             found, more = objects.listed(partition, bucket, after, limit)

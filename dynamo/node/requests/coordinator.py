@@ -9,9 +9,11 @@ from collections.abc import Callable
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
     decode_value,
+    encode_siblings,
     encode_value,
 )
 from dynamo.core.conflicts import is_live
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
@@ -197,7 +199,7 @@ class Coordinator:
             return_state,
             trace,
         )
-        kind: Kind = "delete" if value.deleted else "put"
+        kind: Kind = _kind_of(value) if value.deleted else "put"
         self._until_sample -= 1
         if not self._until_sample:
             self._sample(key, kind)
@@ -233,13 +235,15 @@ class Coordinator:
     ) -> bool:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
 
-        Returns False, and stores nothing, if no context is given and the key has no value. Nothing
-        is read if too few replicas can be reached for the tombstone.
+        Returns False if no context is given and the key has no value. Nothing is stored then,
+        unless the value has expired: by another clock, or after a touch that is on its way, it may
+        be alive. Nothing is read if too few replicas can be reached for the tombstone.
 
         Raises:
             RequestError: as for `get` and `put`.
         """
         deadline_s = self._clock_s() + timeout_s
+        existed = True
         if context is None:
             try:
                 self._writer.check_reachable(key, write, trace)
@@ -252,12 +256,13 @@ class Coordinator:
             if not is_live(state):
                 return False
             context = state.context()
+            existed = not is_dead(encode_siblings(state), self._env.cluster_ms())
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
         remaining_s = max(deadline_s - self._clock_s(), 0.0)
         await self.put(
             key, tombstone, context, write, conflicts, timeout_s=remaining_s, trace=trace
         )
-        return True
+        return existed
 
     async def forwarded(self, request: ForwardPut, deadline_s: float, by: NodeId) -> PutDone:
         """Coordinate a write that a peer forwarded.
@@ -278,7 +283,7 @@ class Coordinator:
         finally:
             took_s = self._stopwatch_s() - began_s
             if (failure or took_s >= SLOW_S) and put.account and self._quota.allows(failure):
-                kind: Kind = "delete" if decode_value(put.value).deleted else "put"
+                kind = _kind_of(decode_value(put.value))
                 self._report(notable(decode_key(put.key), kind, took_s, failure, put.account, by))
             del failure
 
@@ -296,3 +301,7 @@ class Coordinator:
     def _report(self, request: Notable) -> None:
         for noted in self.on_notable:
             noted(request)
+
+
+def _kind_of(value: Value) -> Kind:
+    return "delete" if value.deleted and not value.is_touch else "put"

@@ -81,6 +81,7 @@ class Environment:
         me: the coordinator.
         send: sends a request to a node.
         stopwatch_s: an exact clock, for latencies. Deadlines are by the clock of `loop`.
+        cluster_ms: the time by which values expire.
         replica_timeout_s: a node that does not answer in this time has failed.
         stragglers_s_max: how long after its start a request may send a state. Later, its values may
             have been deleted and forgotten.
@@ -91,6 +92,7 @@ class Environment:
     send: Send
     counters: Counters
     stopwatch_s: Callable[[], float]
+    cluster_ms: Callable[[], int]
     replica_timeout_s: float
     stragglers_s_max: float
     read_repair: bool

@@ -4,7 +4,8 @@ import enum
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
-from dynamo.core.codec import clock_of, only_tombstones
+from dynamo.core.codec import clock_of
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import decode_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -56,6 +57,9 @@ class Standing(enum.IntEnum):
     HINT = 5
     """The node has a hint for the key."""
 
+    ALIVE = 6
+    """The node holds that state, but by its time a value has not expired."""
+
 
 def digest_of(state: bytes | None) -> bytes:
     """Identifies a state by its clock, as equal clocks mean equal states; b"" without a state."""
@@ -74,6 +78,7 @@ class TombstoneAnswers(Part):
         hints: HintStore,
         trees: Trees,
         watch: Watch,
+        cluster_ms: Callable[[], int],
         *,
         forget_detached: Callable[[bytes], None],
         has_detached: Callable[[], bool],
@@ -86,6 +91,7 @@ class TombstoneAnswers(Part):
             hints: the hints for other nodes.
             trees: know the numbers of replicas, and when pending commits are done.
             watch: records all removals of copies and hints.
+            cluster_ms: the time by which values expire.
             forget_detached: drops the detached writes of a key.
             has_detached: whether there are any detached writes.
         """
@@ -94,6 +100,7 @@ class TombstoneAnswers(Part):
         self._hints = hints
         self._trees = trees
         self._watch = watch
+        self._cluster_ms = cluster_ms
         self._forget_detached = forget_detached
         self._has_detached = has_detached
 
@@ -163,11 +170,14 @@ class TombstoneAnswers(Part):
     def _standing(self, key: bytes, wanted: bytes, since: Since) -> Standing:
         decode_key(key)
         self._forget_detached(key)
-        digest = digest_of(self._objects.newest(key))
+        state = self._objects.newest(key)
+        digest = digest_of(state)
         if digest != wanted:
             return (
                 Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
             )
+        if state is not None and not is_dead(state, self._cluster_ms()):
+            return Standing.ALIVE
         if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
             return Standing.HINT
         return Standing.SETTLED if self._watch.is_quiet(key, since) else Standing.SETTLING
@@ -210,7 +220,7 @@ class TombstoneAnswers(Part):
             if state is None:  # perhaps not durably yet
                 self._objects.after_newest(key, lambda error: ended(key, error))
                 return True
-            if digest_of(state) != digest or not only_tombstones(state):
+            if digest_of(state) != digest or not is_dead(state, self._cluster_ms()):
                 return False
             self._objects.collect(key, state, lambda error: ended(key, error))
         except DynamoError:  # the collector asks again later

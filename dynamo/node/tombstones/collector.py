@@ -59,6 +59,11 @@ are two *waits*, in each of which the clock of every node advances by 3 S + H.
    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
    that the tombstone covers (`Siblings.write`).
 
+A state whose values have all expired is collected in the same way (`expired.py`), and "tombstone"
+above stands for it too. Each write of a state that can expire is recorded as in step 1, so most
+keys have long been quiet when they expire. No step reads a wall clock. The time only says whether a
+state is dead, and each primary judges that for itself, so one wrong clock destroys nothing.
+
 The proof does not cover a disk that returns to an older state: a node restored from a backup that
 is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
 be started with an empty disk instead.
@@ -69,10 +74,10 @@ the state on its disk until it has arrived.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
-from dynamo.core.codec import only_tombstones
+from dynamo.core.expiry import is_dead
 from dynamo.core.tombstones import TombstoneReport, TombstoneTally, TombstoneWait
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -84,7 +89,7 @@ from dynamo.node.tombstones.questions import SETTLING, Questions, Ripe
 from dynamo.node.tombstones.rounds import Round, Rounds
 from dynamo.node.tombstones.watch import Since, Watch
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.tombstones import Tombstone, TombstoneStore
+from dynamo.storage.tombstones import KeyList, Tombstone
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +115,7 @@ class Tombstones(Part):
     def __init__(
         self,
         view: ClusterView,
-        store: TombstoneStore,
+        store: KeyList,
         objects: ObjectStore,
         watch: Watch,
         rounds: Rounds,
@@ -118,6 +123,7 @@ class Tombstones(Part):
         pacer: Pacer,
         allowance: Allowance,
         counters: Counters,
+        cluster_ms: Callable[[], int],
         *,
         collects: bool,
     ) -> None:
@@ -133,6 +139,7 @@ class Tombstones(Part):
             pacer: limits background work.
             allowance: the minimum rate, whatever the pacer allows.
             counters: count collected tombstones.
+            cluster_ms: the time by which values expire.
             collects: whether collection is switched on.
         """
         self._view = view
@@ -144,6 +151,7 @@ class Tombstones(Part):
         self._pacer = pacer
         self._allowance = allowance
         self._counters = counters
+        self._cluster_ms = cluster_ms
         self._collects = collects
         self._waiting: TombstoneTally | None = None
 
@@ -190,7 +198,10 @@ class Tombstones(Part):
             await self.look()
         except DynamoError as error:  # probably the disk
             log.warning("tombstones could not be checked", extra={"reason": str(error)})
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(self._pause_s())
+
+    def _pause_s(self) -> float:
+        return PAUSE_S
 
     async def look(self) -> None:
         """Check the tombstones of all partitions that this node owns, and collect what is possible.
@@ -198,21 +209,20 @@ class Tombstones(Part):
         Raises:
             StorageError: the disk cannot be read.
         """
-        found, before = TombstoneTally(), self._counters.tombstones_collected
+        found = TombstoneTally()
         owned = (partition for partition in self._store.partitions() if self._owns(partition))
         while partitions := list(islice(owned, PARTITIONS_MAX)):
             await self._check(partitions, found)
         self._waiting = found
-        if collected := self._counters.tombstones_collected - before:
-            log.info("tombstones collected", extra={"keys": collected})
+        if found.collected:
+            log.info("tombstones collected", extra={"keys": found.collected})
 
     async def _check(self, partitions: Sequence[int], found: TombstoneTally) -> None:
         """Do the same for some partitions."""
         settled = self._rounds.settled
         questions = None if settled is None else self._questions(partitions, settled)
         ripe: list[Ripe] = []
-        checked = 0
-        for partition, tombstones in self._pages(partitions):
+        async for partition, tombstones in self._paced(partitions):
             found.found([one.since_ms for one in tombstones])
             keys = [one.key for one in tombstones]
             if self._rounds.obstacle:
@@ -224,21 +234,25 @@ class Tombstones(Part):
             while questions is not None and len(ripe) >= KEYS_MAX:
                 await self._forget(questions, ripe[:KEYS_MAX], found)
                 del ripe[:KEYS_MAX]
-            checked += len(keys)
-            if checked >= CHECKED_AT_ONCE:
-                await asyncio.sleep(checked / CHECKS_PER_S)
-                checked = 0
         if questions is not None and ripe:
             await self._forget(questions, ripe, found)
 
-    def _pages(self, partitions: Iterable[int]) -> Iterator[tuple[int, list[Tombstone]]]:
-        """The tombstones of some partitions, read page by page."""
+    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, list[Tombstone]]]:
+        """The dead keys of some partitions, read page by page with pauses."""
+        checked = 0
         for partition in partitions:
             after, more = b"", True
             while more:
-                tombstones, after = self._store.page(partition, after, CHECKED_AT_ONCE)
+                entries, after = self._store.page(partition, after, CHECKED_AT_ONCE)
                 more = after != b""
-                yield partition, tombstones
+                yield partition, self._due(entries)
+                checked += len(entries)
+                if checked >= CHECKED_AT_ONCE:
+                    await asyncio.sleep(checked / CHECKS_PER_S)
+                    checked = 0
+
+    def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
+        return entries
 
     def _ripe(
         self, partition: int, keys: Iterable[bytes], since: Since, found: TombstoneTally
@@ -255,10 +269,10 @@ class Tombstones(Part):
         found.wait(settling, SETTLING)
 
     def _deleted(self, key: bytes) -> bytes | None:
-        """The state of a deleted key. If the key is certainly not deleted, its entry is removed."""
+        """The state of a dead key. If the key certainly is not of this list, its entry goes."""
         newest = self._objects.newest(key)
-        if newest is not None and only_tombstones(newest):
-            return newest
+        if newest is not None and self._store.is_for(newest):
+            return newest if is_dead(newest, self._cluster_ms()) else None
         if newest == self._objects.get(key):
             self._store.strike(key, _removed)
         return None
@@ -273,7 +287,11 @@ class Tombstones(Part):
             found.wait([key], reason)
         forgotten = len(ripe) - len(waits)
         found.owned -= forgotten
-        self._counters.tombstones_collected += forgotten
+        found.collected += forgotten
+        self._count_collected(forgotten)
+
+    def _count_collected(self, keys: int) -> None:
+        self._counters.tombstones_collected += keys
 
 
 def _removed(error: StorageError | None) -> None:

@@ -28,6 +28,7 @@ _REASONS: Final = {
     int(Standing.OTHER): "{} holds another state",
     int(Standing.SURPLUS): "{} holds a copy, but is no replica",
     int(Standing.HINT): "{} keeps a hint",
+    int(Standing.ALIVE): "{} does not see it as expired",
 }
 
 

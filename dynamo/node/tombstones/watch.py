@@ -1,9 +1,10 @@
 """Records when values were removed from this node, for every key and partition.
 
 A node that holds a tombstone now, or nothing, may have held a value a minute ago. So it records the
-time whenever a value is removed: a value that is deleted, moved to another node, or lost, a hint
-that was delivered, a detached write. The keys share 2^21 slots of memory by their hashes. If two
-keys share a slot, the older time looks newer than it is, and its key waits a little longer.
+time whenever a value is removed: a value that is deleted, replaced by one that expires, moved to
+another node, or lost, a hint that was delivered, a detached write. The keys share 2^21 slots of
+memory by their hashes. If two keys share a slot, the older time looks newer than it is, and its key
+waits a little longer.
 """
 
 from collections import Counter

@@ -86,3 +86,15 @@ class PrepareLevel(Request[Prepared]):
     """Asks the peer to lock out programs that do not know a level."""
 
     level_wanted: int
+
+
+@reply(90)
+class WallClock(Reply):
+    """A node's own wall clock, in milliseconds since 1970."""
+
+    wall_ms: int
+
+
+@request(30, fence=Fence.NONE, is_write=False, level=2)
+class AskTime(Request[WallClock]):
+    """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""

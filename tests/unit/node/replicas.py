@@ -80,7 +80,7 @@ class Replicas:
             "stragglers_s_max": 10.0,
             "read_repair": True,
         }
-        return Environment(me=me, send=self.send, **usual | others)
+        return Environment(me=me, send=self.send, cluster_ms=lambda: 0, **usual | others)
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

@@ -92,6 +92,7 @@ class Member:
             self.hints,
             self.trees,
             self.watch,
+            lambda: 0,
             forget_detached=lambda key: self.detached.clear(),
             has_detached=lambda: bool(self.detached),
         )
@@ -109,6 +110,7 @@ class Member:
             Pacer(lambda: 0.0, p99_s_max=1.0),
             Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
             self.counters,
+            lambda: 0,
             collects=True,
         )
 

@@ -22,7 +22,7 @@ def buckets(opened):
 
 
 def shows_value(encoded):
-    return liveness(encoded, SIBLINGS) is Liveness.LIVE
+    return liveness(encoded, SIBLINGS, 0) is Liveness.LIVE
 
 
 def bucket(name):

@@ -56,7 +56,7 @@ class Listed:
             while more:
                 page, after = self.list.page(partition, after, 1)
                 assert all(self.partition_of(one.key) == partition for one in page)
-                found.update(page)
+                found.update((one.key, one.since_ms) for one in page)
                 more = after != b""
         return found
 

@@ -19,11 +19,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import (
-    clock_of,
-    encode_siblings,
-    only_tombstones,
-)
+from dynamo.core.codec import clock_of, encode_siblings
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import NodeId
 from dynamo.core.joint_quorum import read_tally
 from dynamo.core.quorum import ReadQuorum, Verdict
@@ -244,7 +241,7 @@ class Read:
             known = self._merged()
             if known is None:
                 return
-            if not len(known) or only_tombstones(encode_siblings(known)):
+            if not len(known) or is_dead(encode_siblings(known), self._env.cluster_ms()):
                 if self._tally.settled:
                     self.done.set_result(EMPTY)
                 return

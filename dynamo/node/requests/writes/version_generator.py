@@ -16,10 +16,12 @@ from collections.abc import Callable
 
 from dynamo.core.codec import encode_siblings
 from dynamo.core.conflicts import apply_policy, state_after_write
+from dynamo.core.expiry import expired_dots
 from dynamo.core.ids import Actor, decode_key
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
-from dynamo.errors import BadRequest, StorageError
+from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.core.touches import is_touch, state_after_touch
+from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 from dynamo.storage.engine import OnCommit
@@ -45,6 +47,7 @@ class VersionGenerator:
         objects: ObjectStore,
         random_bytes: Callable[[int], bytes],
         clock_s: Callable[[], float],
+        cluster_ms: Callable[[], int],
         *,
         known: Callable[[bytes], Siblings],
         siblings_max: int,
@@ -58,6 +61,7 @@ class VersionGenerator:
             objects: the own copies.
             random_bytes: returns the given number of random bytes, for actors.
             clock_s: the loop's clock.
+            cluster_ms: the time by which values expire.
             known: returns everything that this node holds of an encoded key, including hints.
             siblings_max: limit for the number of siblings of a key.
             siblings_bytes_max: limit for the total size of the siblings of a key.
@@ -68,6 +72,7 @@ class VersionGenerator:
         self._on_detached = on_detached
         self._detached = DetachedActors(random_bytes)
         self._clock_s = clock_s
+        self._cluster_ms = cluster_ms
         self._known = known
         self._is_hinted = is_hinted
         self._siblings_max = siblings_max
@@ -82,6 +87,7 @@ class VersionGenerator:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
+            NotReady: it is a touch, and the own copy is behind.
             Overloaded: too many writes wait for the disk.
         """
         if self._clock_s() < self._paused_until_s:
@@ -89,8 +95,13 @@ class VersionGenerator:
 
         def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
             value, context = put.value, put.context
-            # A hint may have more than the own copy: that was damaged, or this node stood in.
-            if put.conflicts is not Conflicts.SIBLINGS and self._is_hinted(put.key):
+            if is_touch(value):
+                now_ms = self._cluster_ms()
+                return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
+            if put.conflicts is Conflicts.SIBLINGS:  # expired ones would pile up
+                context = join_contexts(context, expired_dots(state, self._cluster_ms))
+            elif self._is_hinted(put.key):
+                # A hint may have more than the own copy: that was damaged, or this node stood in.
                 value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
             after = state_after_write(state, actor, floor, value, context, put.conflicts)
             self._check_size(put, state, after)
@@ -117,8 +128,11 @@ class VersionGenerator:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
+            NotReady: it is a touch.
             DynamoError: raised by `check`.
         """
+        if is_touch(put.value):
+            raise NotReady("a touch needs a primary that holds the key's newest value")
         self._on_detached(put.key)
         encoded = b""
         known = self._known(put.key)

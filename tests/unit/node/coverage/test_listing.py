@@ -60,7 +60,9 @@ class Three:
         view.ring = ring_in_order((N1, N2, N3), PARTITIONS)
         view.reachable = {N1, N2}
         self._view = view
-        self.listing = Listing(view, self.send, self.get, lambda: 0.0, replica_timeout_s=1.0)
+        self.listing = Listing(
+            view, self.send, self.get, lambda: 0.0, lambda: 0, replica_timeout_s=1.0
+        )
 
     def _store(self):
         return ObjectStore(MemoryEngine(Disk()), lambda key: key[-1] % PARTITIONS, random.Random(1))

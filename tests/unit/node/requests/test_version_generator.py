@@ -36,6 +36,7 @@ class _Node:
             ObjectStore(self.engine, lambda key: 0, rng),
             rng.randbytes,
             lambda: self.now_s,
+            lambda: 0,
             known=lambda _key: self.others,
             siblings_max=siblings_max,
             siblings_bytes_max=siblings_bytes_max,

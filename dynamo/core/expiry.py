@@ -1,0 +1,120 @@
+"""When the values of a key expire.
+
+An expired value counts as a tombstone, and nothing is written when it expires. Its dot stays, so
+what it replaced stays replaced. Stored bytes never depend on the time, so hash trees, hints and
+read repair know nothing of expiry. Only reads, lists and the collector compare instants with the
+time.
+
+A value carries the instant that it was written with. A touch (`touches.py`) is a further sibling
+that gives other instants to some dots:
+
+    touch    a tombstone of the type `TOUCH_TYPE`; its body has for each dot:
+             actor (8 bytes) | counter (u64) | instant (u64, `NEVER_MS` for none)
+"""
+
+import struct
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from dynamo.core.codec import (
+    TOUCHED,
+    decode_siblings,
+    decode_value,
+    is_of_level_2,
+    written_death_ms,
+)
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
+from dynamo.core.siblings import Context, Siblings
+from dynamo.core.values import Value
+from dynamo.errors import CodecError
+
+NEVER_MS: Final = 2**53
+
+_INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
+
+
+def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
+    """The values and tombstones of a state, with the instants that its touches give them.
+
+    Of concurrent touches the longer one counts.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    values: list[tuple[Dot, Value]] = []
+    touched: dict[Dot, int] = {}
+    for dot, encoded in state.dots():
+        value = decode_value(encoded)
+        if not value.is_touch:
+            values.append((dot, value))
+            continue
+        for target, at_ms in decode_instants(value.body).items():
+            touched[target] = max(at_ms, touched.get(target, 0))
+    if not touched:
+        return values
+    return [
+        (dot, _until(value, touched[dot]) if dot in touched else value) for dot, value in values
+    ]
+
+
+def _until(value: Value, at_ms: int) -> Value:
+    return replace(value, expires_at_ms=None if at_ms >= NEVER_MS else at_ms)
+
+
+def death_ms(encoded: bytes) -> int | None:
+    """The instant from which encoded siblings are dead: each is a tombstone or has expired.
+
+    0 if all are tombstones. None if one never expires or is malformed, or if there is none.
+    """
+    at_ms = written_death_ms(encoded)
+    if at_ms != TOUCHED:
+        return at_ms
+    try:
+        values = values_of(decode_siblings(encoded))
+    except CodecError:
+        return None
+    instants = [value.expires_at_ms for _, value in values if not value.deleted]
+    return None if None in instants else max(filter(None, instants), default=0)
+
+
+def is_dead(encoded: bytes, now_ms: int) -> bool:
+    """Whether there are siblings, and each is a tombstone or has expired."""
+    at_ms = death_ms(encoded)
+    return at_ms is not None and at_ms <= max(now_ms, 0)
+
+
+def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
+    """The context that covers as many expired values as possible, and nothing else that is live.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if not any(is_of_level_2(value) for _, live in state.entries.values() for value in live):
+        return {}
+    now_ms = cluster_ms()
+    expired = {dot for dot, value in values_of(state) if value.has_expired(now_ms)}
+    covered: dict[Actor, int] = {}
+    for actor, (counter, live) in state.entries.items():
+        oldest = counter - len(live) + 1
+        while Dot(actor, oldest) in expired:
+            covered[actor] = oldest
+            oldest += 1
+    return covered
+
+
+def encode_instants(instants: Mapping[Dot, int]) -> bytes:
+    """The body of a touch."""
+    return b"".join(_INSTANT.pack(*dot, at_ms) for dot, at_ms in sorted(instants.items()))
+
+
+def decode_instants(body: bytes) -> dict[Dot, int]:
+    """The inverse of `encode_instants`.
+
+    Raises:
+        CodecError: not the body of a touch.
+    """
+    try:
+        return {Dot(actor, counter): at_ms for actor, counter, at_ms in _INSTANT.iter_unpack(body)}
+    except struct.error as error:
+        raise CodecError(f"a touch of {len(body)} bytes") from error

@@ -1,0 +1,88 @@
+"""A touch gives the values of a key another instant of expiry, and replaces none of them.
+
+A touch that wrote a copy of the value would be concurrent with a delete that it crosses, and only
+wall clocks could keep the copy from bringing the value back. So a touch is a sibling that names
+dots (`expiry.py`). Once a write or delete has replaced those dots, it means nothing. Three rules
+make sure that a value never loses its touch, and with it returns to its first instant:
+
+1. Only a primary that holds the values makes a touch. So a state or context that covers a touch
+   also covers its values, and a write replaces both or neither.
+2. A touch replaces the touches that its coordinator holds, and repeats what they said of values
+   that it leaves alone.
+3. Touches have an actor of their own, because replacing a dot replaces all earlier dots of its
+   actor. It is a new one after a key was collected, so that its next dot does not cover a touch
+   that a slower replica still holds.
+"""
+
+from dataclasses import replace
+
+from dynamo.core.codec import decode_value, encode_value, is_of_level_2
+from dynamo.core.conflicts import visible_values
+from dynamo.core.expiry import NEVER_MS, encode_instants, values_of
+from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Context, Siblings
+from dynamo.core.values import TOUCH_TYPE, Value
+from dynamo.errors import NotReady
+
+_ACTORS = 256**ACTOR_BYTES
+
+
+def touch_until(expires_at_ms: int | None) -> Value:
+    """What to write to touch a key; its coordinator fills in the dots. None: no expiry."""
+    at_ms = NEVER_MS if expires_at_ms is None else expires_at_ms
+    return Value(body=b"", content_type=TOUCH_TYPE, expires_at_ms=at_ms, deleted=True)
+
+
+def is_touch(value: bytes) -> bool:
+    """Whether an encoded value is a touch."""
+    return is_of_level_2(value) and decode_value(value).is_touch
+
+
+def state_after_touch(
+    state: Siblings,
+    actor: Actor,
+    floor: int,
+    touch: bytes,
+    read: Context,
+    conflicts: Conflicts,
+    now_ms: int,
+) -> Siblings:
+    """The state after a touch of the values that a read of `state` shows now.
+
+    Args:
+        state: what the coordinator holds.
+        actor: mints the coordinator's dots.
+        floor: see `Siblings.write`.
+        touch: encoded, from `touch_until`.
+        read: what the read before the touch has seen.
+        conflicts: the bucket's policy.
+        now_ms: the cluster time.
+
+    Raises:
+        NotReady: the coordinator lacks something that was read.
+        CodecError: a stored value is malformed.
+    """
+    if not state.clock().has_seen(read):
+        raise NotReady("the primaries of the key have not received its newest value yet")
+    asked = decode_value(touch)
+    values = dict(values_of(state))
+    shown = {dot for dot, value in visible_values(state, conflicts) if value.is_alive(now_ms)}
+    instants = {
+        dot: (asked if dot in shown else value).expires_at_ms or NEVER_MS
+        for dot, value in values.items()
+        if not value.deleted
+    }
+    writers = {dot.actor for dot in values}
+    touches = {one: seen for one, seen in state.seen().items() if one not in writers}
+    made = encode_value(replace(asked, body=encode_instants(instants)))
+    return state.write(_touch_actor(state, actor, floor), made, touches, floor)
+
+
+def _touch_actor(state: Siblings, actor: Actor, floor: int) -> Actor:
+    """The actor of this process's touches of a key: its own, plus the number of its first touch."""
+    own = int.from_bytes(actor)
+    for known in state.entries:
+        if 0 < (int.from_bytes(known) - own) % _ACTORS <= floor:
+            return known
+    return Actor(((own + floor + 1) % _ACTORS).to_bytes(ACTOR_BYTES))

@@ -1,0 +1,60 @@
+"""Collects expired keys as `collector.py` does tombstones, and counts those that wait."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dynamo.core.figures import Figure, Gauge
+from dynamo.core.tombstones import ExpiredKeys
+from dynamo.node.part import Job
+from dynamo.node.tombstones.collector import SWITCHED_OFF, Tombstones
+from dynamo.storage.tombstones import Tombstone
+
+PAUSE_S_MIN: Final = 5.0
+PAUSE_S_MAX: Final = 60.0
+ENTRIES_PER_PAUSE_S: Final = 10_000
+"""A pass reads the entries of live keys too, so a longer list gets longer pauses."""
+
+
+class Expired(Tombstones):
+    """Collects the expired keys of the partitions that this node owns.
+
+    Attributes:
+        waiting: the expired copies on this node at its last pass, whoever has to collect them.
+    """
+
+    waiting = ExpiredKeys()
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"expired keys": self.step}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.held),
+            Gauge("expired_keys_waiting", "expired keys not collected", lambda: self.waiting.keys),
+            Gauge("expired_bytes_waiting", "size of those keys", lambda: self.waiting.size_bytes),
+        ]
+
+    def _pause_s(self) -> float:
+        return min(max(self.held / ENTRIES_PER_PAUSE_S, PAUSE_S_MIN), PAUSE_S_MAX)
+
+    async def look(self) -> None:
+        """Collect what is possible, and count what is left.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        if self._collects:
+            await super().look()
+        keys = size_bytes = 0
+        async for _, expired in self._paced(self._store.partitions()):
+            keys += len(expired)
+            size_bytes += sum(one.size_bytes + len(one.key) for one in expired)
+        obstacle = self._rounds.obstacle if self._collects else SWITCHED_OFF
+        self.waiting = ExpiredKeys(keys, size_bytes, obstacle if keys else "")
+
+    def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
+        now_ms = self._cluster_ms()
+        return [one for one in entries if one.since_ms <= now_ms]
+
+    def _count_collected(self, keys: int) -> None:
+        self._counters.expired_keys_collected += keys
