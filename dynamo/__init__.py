@@ -1,7 +1,7 @@
 """A leaderless, always-writable key-value store after Amazon's Dynamo (SOSP 2007).
 
-Applications import from here: `from dynamo import Client`. Names are imported on first use, so that
-a node does not load the client, and `dynamo --version` no HTTP library.
+Applications import from here: `from dynamo import SyncClient`. Names are imported on first use, so
+that a node does not load the client, and `dynamo --version` no HTTP library.
 """
 
 from importlib import import_module
@@ -9,28 +9,41 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from dynamo.client.client import Client
+    from dynamo.client.codecs import JSON, TEXT, Codec
     from dynamo.client.errors import Conflict
+    from dynamo.client.sessions import Session
+    from dynamo.client.sync_client import SyncClient
     from dynamo.client.values import Context, Found
     from dynamo.core.values import Value
     from dynamo.errors import DynamoError, QuorumError
 
 __all__ = [
+    "JSON",
+    "TEXT",
     "Client",
+    "Codec",
     "Conflict",
     "Context",
     "DynamoError",
     "Found",
     "QuorumError",
+    "Session",
+    "SyncClient",
     "Value",
 ]
 
 _DEFINED_IN = {
     "Client": "dynamo.client.client",
+    "Codec": "dynamo.client.codecs",
     "Conflict": "dynamo.client.errors",
     "Context": "dynamo.client.values",
     "DynamoError": "dynamo.errors",
     "Found": "dynamo.client.values",
+    "JSON": "dynamo.client.codecs",
     "QuorumError": "dynamo.errors",
+    "Session": "dynamo.client.sessions",
+    "SyncClient": "dynamo.client.sync_client",
+    "TEXT": "dynamo.client.codecs",
     "Value": "dynamo.core.values",
 }
 

@@ -7,14 +7,14 @@ error). A write that got a 503 may still have had an effect, unless the answer h
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import BadAnswer, ClientError, Refused, Unavailable
-from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_value
+from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_ttl_s, read_value
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
-from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
@@ -59,7 +59,9 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     return Unavailable(answer.status, text, acks=acks, definite=definite)
 
 
-def found(answer: Answer, *, read: bool, resolve: Resolver | None) -> Found:
+def found(
+    answer: Answer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
+) -> Found[T]:
     """The result of a read, or of a write that returns the value.
 
     Raises:
@@ -67,11 +69,14 @@ def found(answer: Answer, *, read: bool, resolve: Resolver | None) -> Found:
         BadAnswer: malformed.
     """
     try:
+        parts = _parts(answer)
         return Found(
-            siblings=_siblings(answer),
+            siblings=tuple(read_value(*part) for part in parts),
+            ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
             context=read_context(answer.headers),
             reached_primary=_reached_primary(answer),
             resolve=resolve,
+            codec=codec,
         )
     except BadAnswer as error:
         error.definite = read
@@ -79,7 +84,7 @@ def found(answer: Answer, *, read: bool, resolve: Resolver | None) -> Found:
 
 
 def was_there(answer: Answer) -> bool:
-    """Whether a delete found a value.
+    """Whether a delete or a touch found a value.
 
     Raises:
         QuorumError: it found none, but reached no primary, so the key may exist.
@@ -96,6 +101,11 @@ def was_there(answer: Answer) -> bool:
         return False
     expect(answer, 204, read=False)
     return True
+
+
+def is_served(answer: Answer) -> bool:
+    """Whether a request for a key was done, also if it found nothing, and not rejected."""
+    return answer.status <= 300 or _is_not_found(answer)
 
 
 def expect(answer: Answer, *statuses: int, read: bool) -> None:
@@ -129,7 +139,8 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
     return parsed
 
 
-def _siblings(answer: Answer) -> tuple[Value, ...]:
+def _parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
+    """The headers and the body of each sibling."""
     if _is_not_found(answer):
         return ()
     # 204: a write returned an empty value.
@@ -137,9 +148,9 @@ def _siblings(answer: Answer) -> tuple[Value, ...]:
     if "x-riak-vclock" not in answer.headers:
         raise BadAnswer(f"a value without X-Riak-Vclock (status {answer.status})")
     if answer.status != 300:
-        return (read_value(answer.headers, answer.body),)
+        return [(answer.headers, answer.body)]
     boundary = boundary_of(answer.headers.get("content-type", ""))
-    return tuple(read_value(*part) for part in split_parts(answer.body, boundary))
+    return list(split_parts(answer.body, boundary))
 
 
 def _is_not_found(answer: Answer) -> bool:

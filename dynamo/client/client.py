@@ -1,31 +1,34 @@
 """The client for applications, with one or more endpoints of a cluster.
 
     async with Client(["http://127.0.0.1:8098", "http://127.0.0.1:8099"]) as client:
-        carts = client.bucket("carts", bucket_type="multi", resolve=union)
-        cart = await carts.get("alice")
-        await carts.put("alice", b"...", context=cart.context)
+        users = client.bucket("users", codec=JSON)
+        await users.put("alice", {"city": "Oslo"})
+        print((await users.get("alice")).value)
 
 Any node answers requests for any key (Dynamo 4.3). The client prefers an endpoint that is a primary
-of the key (`routing.py`), and otherwise uses them in turn. If one fails, it tries the next, unless
-repeating the request is unsafe.
+of the key (`network/routing.py`), and otherwise uses them in turn. If one fails, it tries the next,
+unless repeating the request is unsafe.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import ClassVar, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect, json_object
-from dynamo.client.buckets import BucketClient, OnReceipt
-from dynamo.client.connections import LoopConnections
-from dynamo.client.endpoints import Endpoints
+from dynamo.client.bucket_requests import LISTING_S, BucketRequests, OnReceipt, Shared
+from dynamo.client.buckets import BucketClient
+from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
+from dynamo.client.loading import Loads
 from dynamo.client.mistakes import warn_of_misspelt
-from dynamo.client.paths import Name, Option, name_bytes
+from dynamo.client.network.connections import Connections, LoopConnections
+from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.transport import Transport
+from dynamo.client.paths import Name, Option, name_bytes, type_path
 from dynamo.client.requests import Request, checked_timeout_s
-from dynamo.client.transport import Transport
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, ConfigError
@@ -40,6 +43,8 @@ class Client:
     Reports such as `stats`, `members` and `ring` come from one node and show its own view. To ask a
     certain node, use a client with only that endpoint.
     """
+
+    _connections_type: ClassVar[type[Connections]] = LoopConnections
 
     def __init__(
         self,
@@ -69,13 +74,12 @@ class Client:
         known = Endpoints(endpoints, rest_s=rest_s)
         if all_members and (not direct or any(url.startswith("https:") for url in known.urls)):
             raise ConfigError("all_members needs direct=True and endpoints with http://")
-        self._timeout_s = checked_timeout_s(timeout_s)
         connect = partial(Transport, known, direct=direct, all_members=all_members)
-        self._connections = LoopConnections(connect)
-        self._checked: set[Bucket] = set()
+        connections = self._connections_type(connect)
+        self._shared = Shared(connections, checked_timeout_s(timeout_s), Loads(connections))
 
     async def __aenter__(self) -> Self:
-        self._connections.enter()
+        self._shared.connections.enter()
         return self
 
     async def __aexit__(
@@ -84,21 +88,27 @@ class Client:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._connections.leave()
+        await self._shared.connections.leave()
+
+    async def close(self) -> None:
+        """Close the connections now, without waiting for the end of all `with` blocks."""
+        await self._shared.connections.close()
 
     def bucket(
         self,
         name: Name,
         *,
         bucket_type: Name = DEFAULT_BUCKET_TYPE,
-        resolve: Resolver | None = None,
+        codec: Codec[T] = NO_CODEC,
+        resolve: Resolver[T] | None = None,
         on_receipt: OnReceipt | None = None,
-    ) -> BucketClient:
+    ) -> BucketClient[T]:
         """A client for one bucket.
 
         Args:
             name: the name of the bucket.
             bucket_type: its type, which has its default properties.
+            codec: `TEXT`, `JSON` or your own, to write and read objects instead of bytes.
             resolve: makes one value of several siblings; without it they raise `Conflict`. Only
                 buckets with `allow_mult` keep siblings; in others the first update warns.
             on_receipt: called with the receipt of each request for an object. Such requests wait
@@ -108,19 +118,18 @@ class Client:
             BadRequest: a name is empty or too long.
         """
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
-        return BucketClient(
-            self._connections,
-            bucket,
-            timeout_s=self._timeout_s,
-            resolve=resolve,
-            on_receipt=on_receipt,
-            checked=self._checked,
-        )
+        return BucketClient(BucketRequests(self._shared, bucket, on_receipt), codec, resolve)
+
+    def list_buckets(
+        self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
+    ) -> AsyncIterator[str]:
+        """The buckets of a type that have a value, in no order. Costly: it asks all nodes."""
+        return self._shared.names(type_path(name_bytes(bucket_type)), "buckets", timeout_s)
 
     async def ping(self) -> None:
         """Check that a node answers."""
         request = Request(method="GET", path="/ping")
-        expect(await self._connections.exchange(request, self._timeout_s), 200, read=True)
+        expect(await self._shared.exchange(request), 200, read=True)
 
     async def stats(self) -> JsonObject:
         """The statistics of a node, with Riak's names."""
@@ -142,7 +151,7 @@ class Client:
         option: tuple[Option, ...] = (("timeout_s", f"{wait_s:.3f}"),)
         request = Request(method="POST", path="/admin/hints/wait", options=option)
         try:
-            answer = await self._connections.exchange(request, self._timeout_s)
+            answer = await self._shared.exchange(request)
         except Unavailable as error:
             if error.status == 503:
                 return False
@@ -198,7 +207,7 @@ class Client:
             body=json.dumps(body).encode(),
             is_idempotent=is_idempotent,
         )
-        answer = await self._connections.exchange(request, self._timeout_s)
+        answer = await self._shared.exchange(request)
         return json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
@@ -219,7 +228,7 @@ class Client:
         Raises:
             Refused: there is no such type; `status` is 404.
         """
-        return await self._report(_type_path(name))
+        return await self._report(_admin_type_path(name))
 
     async def create_bucket_type(
         self, name: str, properties: JsonObject, *, allow_unknown: bool = False
@@ -231,7 +240,7 @@ class Client:
         Raises:
             Refused: the name or a property is invalid, or the type is active.
         """
-        await self._put_properties(_type_path(name), properties, allow_unknown)
+        await self._put_properties(_admin_type_path(name), properties, allow_unknown)
 
     async def activate_bucket_type(self, name: str) -> bool:
         """Activate a bucket type. Returns False if it was active already.
@@ -239,9 +248,9 @@ class Client:
         Raises:
             Refused: there is no such type, or not all nodes know it.
         """
-        path = f"{_type_path(name)}/activate"
+        path = f"{_admin_type_path(name)}/activate"
         request = Request(method="POST", path=path, is_idempotent=True)
-        answer = await self._connections.exchange(request, self._timeout_s)
+        answer = await self._shared.exchange(request)
         return json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(
@@ -264,7 +273,7 @@ class Client:
             body=json.dumps({"props": properties}).encode(),
             is_idempotent=True,
         )
-        expect(await self._connections.exchange(request, self._timeout_s), 204, read=False)
+        expect(await self._shared.exchange(request), 204, read=False)
 
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
         """Remove a node from the cluster for good.
@@ -275,14 +284,14 @@ class Client:
         force: tuple[Option, ...] = (("force", "true"),) if even_if_up else ()
         path = f"/admin/members/{quote(node, safe='')}"
         request = Request(method="DELETE", path=path, options=force)
-        expect(await self._connections.exchange(request, self._timeout_s), 204, read=False)
+        expect(await self._shared.exchange(request), 204, read=False)
 
     async def _report(self, path: str, *options: Option) -> JsonObject:
         request = Request(method="GET", path=path, options=options)
-        return json_object(await self._connections.exchange(request, self._timeout_s))
+        return json_object(await self._shared.exchange(request))
 
 
-def _type_path(name: str) -> str:
+def _admin_type_path(name: str) -> str:
     return f"/admin/bucket-types/{_quoted(name)}"
 
 

@@ -3,6 +3,8 @@
     DynamoError
     |-- ClientError
     |   |-- Conflict          unresolved siblings: see `.siblings` (definite)
+    |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
+    |   |-- Unsupported       a node of an older release ignored the expiry or the session
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
     |   |-- Unavailable       the server could not do it: `status`, `acks`
@@ -47,6 +49,30 @@ class Conflict(ClientError):
             f"{len(siblings)} concurrent values: look at `siblings`, or give the bucket a resolver"
         )
         self.siblings = siblings
+
+
+class Undecodable(ClientError):
+    """The bucket's codec cannot read a stored value.
+
+    Attributes:
+        value: as it is stored.
+    """
+
+    definite = True
+
+    def __init__(self, value: "Value", reason: Exception) -> None:
+        super().__init__(
+            f"the bucket's codec cannot read a value of {value.content_type}: {reason}"
+        )
+        self.value = value
+
+
+class Unsupported(ClientError):
+    """A node of an older release did the request, but ignored a part of it."""
+
+    def __init__(self, text: str, *, definite: bool = False) -> None:
+        super().__init__(text)
+        self.definite = definite
 
 
 class Unreachable(ClientError):

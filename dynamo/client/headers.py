@@ -18,6 +18,8 @@ VCLOCK = "x-riak-vclock"
 DELETED = "x-riak-deleted"
 EPOCH = "x-dynamo-epoch"
 RECEIPT = "x-dynamo-replicas"
+SESSION = "x-dynamo-session"
+TTL = "x-dynamo-ttl"
 PRIMARIES = "x-dynamo-primaries"
 """The number of primaries that answered a read; sent only if it is 0."""
 
@@ -25,6 +27,7 @@ _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"
 _LINK = re.compile(r"\s*<([^>]*)>\s*;\s*(riaktag|rel)=\"([^\"]*)\"\s*")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_SECONDS = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
 _UNSENDABLE = re.compile(r"[\r\n\0]")
 
 
@@ -93,6 +96,18 @@ def read_context(headers: Mapping[str, str]) -> Context | None:
         return Context.parse(text)
     except BadRequest as error:
         raise BadAnswer(f"X-Riak-Vclock is {error}") from error
+
+
+def read_ttl_s(headers: Mapping[str, str]) -> float | None:
+    """The seconds until the value with these headers expires; None if it does not.
+
+    Raises:
+        BadAnswer: it is no number.
+    """
+    text = headers.get(TTL)
+    if text is not None and not _SECONDS.fullmatch(text):
+        raise BadAnswer(f"X-Dynamo-TTL is not a number: {text[:80]!r}")
+    return None if text is None else float(text)
 
 
 def _check(name: str, text: str) -> None:

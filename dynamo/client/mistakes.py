@@ -60,6 +60,6 @@ def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None
 def warn(text: str) -> None:
     """Issue a `UsageWarning` for the line of the application that called the client."""
     frame, level = inspect.currentframe(), 1
-    while frame is not None and frame.f_globals.get("__package__") == __package__:
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):
         frame, level = frame.f_back, level + 1
     warnings.warn(text, UsageWarning, stacklevel=level)

@@ -1,10 +1,11 @@
 """The keyword arguments of requests for a key, and the query parameters that they become."""
 
-from collections.abc import Mapping
-from typing import TypedDict
+from typing import TypedDict, TypeVar, cast
 
 from dynamo.client.mistakes import suspected_name, warn
 from dynamo.client.paths import Option, Quorum
+from dynamo.client.sessions import Session
+from dynamo.errors import BadRequest
 
 
 class KeyOptions(TypedDict, total=False):
@@ -13,10 +14,12 @@ class KeyOptions(TypedDict, total=False):
     Attributes:
         sloppy_quorum: whether stand-ins count.
         timeout_s: the limit for all attempts together; by default the client's.
+        session: a read shows at least what this session has written or read before.
     """
 
     sloppy_quorum: bool | None
     timeout_s: float | None
+    session: Session | None
 
 
 class ReadOptions(KeyOptions, total=False):
@@ -45,20 +48,52 @@ class DeleteOptions(WriteOptions, total=False):
     pr: Quorum | None
 
 
-_NO_PARAMETERS = frozenset({"timeout_s"})
+class PutOptions(WriteOptions, total=False):
+    """A write may set an expiry.
+
+    Attributes:
+        ttl_s: the value expires after this many seconds; 0 for never.
+        ttl_jitter: spreads `ttl_s` by this share in both directions: 0.1 makes 60 s 54 to 66 s.
+    """
+
+    ttl_s: float | None
+    ttl_jitter: float | None
 
 
-def parameters_of(options: Mapping[str, object], kind: type[KeyOptions]) -> list[Option]:
-    """The query parameters for `options`, which should be of this `kind`.
+class UpdateOptions(ReadOptions, PutOptions, total=False):
+    """For operations that read a key and then write it."""
+
+
+_O = TypeVar("_O", bound=KeyOptions)
+
+_NO_PARAMETERS = frozenset({"timeout_s", "session"})
+
+
+def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
+    """Check that all `options` are of this `kind`.
 
     Raises:
-        TypeError: one of them is not, as for any unknown keyword argument.
+        TypeError: one is not, as for any unknown keyword argument.
+        BadRequest: `session` is no `Session`.
     """
-    known = kind.__optional_keys__
+    known = kind.__annotations__.keys()
     for name in options.keys() - known:
         suspected = suspected_name(name, known)
         advice = f"Did you mean {suspected}?" if suspected else f"Use {', '.join(sorted(known))}"
         raise TypeError(f"unexpected keyword argument {name!r}. {advice}")
+    if not isinstance(options.get("session"), Session | None):
+        raise BadRequest("session must be a Session; `Session(token)` makes one of a token")
+
+
+def only(options: KeyOptions, kind: type[_O]) -> _O:
+    """Those of the `options` that are of this `kind`."""
+    known = kind.__annotations__.keys()
+    return cast("_O", {name: value for name, value in options.items() if name in known})
+
+
+def parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Option]:
+    """The query parameters for `options`, after `check_options`."""
+    check_options(options, kind)
     return [
         (name, _sloppy_quorum(value) if name == "sloppy_quorum" else value)
         for name, value in options.items()

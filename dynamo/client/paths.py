@@ -33,6 +33,16 @@ def name_bytes(name: Name) -> bytes:
         raise BadRequest(f"not a name: {name!r}") from error
 
 
+def type_path(bucket_type: bytes) -> str:
+    """The prefix of the paths of a type's buckets.
+
+    Raises:
+        BadRequest: the name is empty or too long.
+    """
+    encode_bucket(Bucket(bucket_type, b"any"))
+    return "" if bucket_type == DEFAULT_BUCKET_TYPE else f"/types/{_quoted(bucket_type)}"
+
+
 def bucket_path(bucket: Bucket) -> str:
     """The path of a bucket, the prefix of all paths in it.
 
@@ -40,9 +50,7 @@ def bucket_path(bucket: Bucket) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_bucket(bucket)  # checks the limits without a round trip
-    if bucket.bucket_type == DEFAULT_BUCKET_TYPE:
-        return f"/buckets/{_quoted(bucket.bucket)}"
-    return f"/types/{_quoted(bucket.bucket_type)}/buckets/{_quoted(bucket.bucket)}"
+    return f"{type_path(bucket.bucket_type)}/buckets/{_quoted(bucket.bucket)}"
 
 
 def key_path(key: Key) -> str:

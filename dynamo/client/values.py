@@ -6,19 +6,22 @@ siblings and no resolver, `Found.value` raises `Conflict`, so that no applicatio
 
 import base64
 import binascii
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import Generic
 
+from dynamo.client.codecs import NO_CODEC, Codec, T, decoded
 from dynamo.client.errors import Conflict
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
-Resolver = Callable[[Sequence[Value]], Value]
+Resolver = Callable[[Sequence[T]], T]
 """Merges two or more concurrent values, in no particular order.
 
-It never gets tombstones: if a write and a delete are concurrent, the write wins (as in Dynamo's
-shopping cart, where a deleted item may return but an added one is never lost). An application in
-which deletes should win must use `Found.siblings` and no resolver. """
+It never gets tombstones: if a write and a delete are concurrent, the write wins. An application in
+which deletes should win must use `Found.siblings` and no resolver.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,43 +51,59 @@ class Context:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class Found(Generic[T]):
     """The result of a read.
 
     Attributes:
-        siblings: all siblings, tombstones included. Normally one; none if the key was never written
-            or only a tombstone is left.
+        siblings: all siblings as they are stored, tombstones included. Normally one; none if the
+            key was never written or only a tombstone is left.
         context: covers exactly these siblings; None if the key was never written.
         reached_primary: False if only stand-ins answered. They have only what was written while the
             primaries were unreachable, so a key that they do not have may exist.
         resolve: merges several values; without it, `value` raises `Conflict`.
+        codec: reads `value` and `values`.
+        ttls_s: for each sibling, the seconds left at the read; None if it does not expire.
     """
 
     siblings: tuple[Value, ...]
     context: Context | None
     reached_primary: bool = True
-    resolve: Resolver | None = field(default=None, compare=False, repr=False)
+    resolve: Resolver[T] | None = field(default=None, compare=False, repr=False)
+    codec: Codec[T] = field(default=NO_CODEC, compare=False, repr=False)
+    ttls_s: tuple[float | None, ...] = field(default=(), compare=False)
 
     @property
-    def value(self) -> Value | None:
+    def value(self) -> T | None:
         """The single or merged value; None if there is none.
 
         Raises:
             Conflict: there are several siblings and no resolver.
             BadRequest: the resolver did not return a `Value`.
+            Undecodable: the codec cannot read a value.
         """
         if len(self.siblings) > 1 and self.resolve is None:
             raise Conflict(self.siblings)
         values = self.values
         if len(values) > 1 and self.resolve is not None:
             resolved = self.resolve(values)
-            if not isinstance(resolved, Value):
+            if self.codec is NO_CODEC and not isinstance(resolved, Value):
                 kind = type(resolved).__name__
                 raise BadRequest(f"a resolver must return a Value, got {kind}")
             return resolved
         return values[0] if values else None
 
     @property
-    def values(self) -> tuple[Value, ...]:
-        """The siblings that are not tombstones."""
-        return tuple(sibling for sibling in self.siblings if not sibling.deleted)
+    def values(self) -> tuple[T, ...]:
+        """The siblings that are not tombstones, as the codec reads them."""
+        return tuple(decoded(each, self.codec) for each in self.siblings if not each.deleted)
+
+    @property
+    def ttl_s(self) -> float | None:
+        """The seconds until the last value expires; None if one never does, or there is none."""
+        left_s = [
+            math.inf if ttl_s is None else ttl_s
+            for sibling, ttl_s in zip(self.siblings, self.ttls_s, strict=False)
+            if not sibling.deleted
+        ]
+        longest_s = max(left_s, default=math.inf)
+        return None if longest_s == math.inf else longest_s

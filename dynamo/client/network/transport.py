@@ -11,13 +11,13 @@ import aiohttp
 from yarl import URL
 
 from dynamo.client.answers import Answer, expect, failure, json_object
-from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
-from dynamo.client.failover import Failover
 from dynamo.client.headers import EPOCH, RECEIPT
+from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.failover import Failover
+from dynamo.client.network.routing import Routing
 from dynamo.client.paths import query_text
 from dynamo.client.requests import Attempt, Request, checked_timeout_s
-from dynamo.client.routing import Routing
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.errors import DynamoError
 
@@ -139,11 +139,13 @@ class Transport:
         try:
             async with self._pings.get(f"{url}/ping", allow_redirects=False):
                 return True
-        except (aiohttp.ClientError, OSError):
+        except (aiohttp.ClientError, OSError, RuntimeError):  # the last: the client was closed
             return False
 
     async def _open(self, request: Request, attempt: Attempt) -> aiohttp.ClientResponse:
         """Send the request and wait for the headers of the answer."""
+        if self._session.closed:
+            raise Unreachable("the client was closed before the request was sent")
         server_ms = max(1, int(attempt.answer_s * _SERVER_SHARE * 1000))
         query = query_text([*request.options, ("timeout", server_ms)])
         body: bytes | io.BytesIO | None = request.body

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from dynamo.client.endpoints import Endpoints, origin_of
+from dynamo.client.network.endpoints import Endpoints, origin_of
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import ConfigError, DynamoError
 

@@ -14,8 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import TypeVar
 
-from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
+from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.requests import Attempt, Request
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 

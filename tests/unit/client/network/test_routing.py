@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 from aiohttp import web
 
-from dynamo.client import failover, routing
 from dynamo.client.client import Client
+from dynamo.client.network import failover, routing
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError, DynamoError

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.client.endpoints import SEEN_S, Endpoints
+from dynamo.client.network.endpoints import SEEN_S, Endpoints
 from dynamo.errors import ConfigError
 
 A, B, C = "http://a:1", "http://b:2", "http://c:3"

@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from dynamo.client.endpoints import Endpoints
 from dynamo.client.errors import Lost, Unavailable, Unreachable
-from dynamo.client.failover import Failover
+from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.failover import Failover
 from dynamo.client.requests import Attempt, Request
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 from tests.simulation.support.loop import VirtualLoop, simulate

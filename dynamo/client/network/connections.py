@@ -8,17 +8,21 @@ close the connections of its parent.
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from dynamo.client.answers import Answer
+from dynamo.client.network.transport import Transport
 from dynamo.client.requests import Request
-from dynamo.client.transport import Transport
 from dynamo.errors import BadRequest
+
+_R = TypeVar("_R")
 
 
 class Connections(Protocol):
-    """Everything that a client waits for."""
+    """Everything that a client waits for: in an event loop here, or blocking in `blocking.py`."""
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         """Open nothing yet; `connect` must be called in a running event loop."""
@@ -29,11 +33,17 @@ class Connections(Protocol):
     async def leave(self) -> None:
         """Remove a user; the last one closes the connections."""
 
+    async def close(self) -> None:
+        """Close the connections, whoever uses them."""
+
     async def exchange(self, request: Request, timeout_s: float) -> Answer:
         """See `Transport.exchange`."""
 
     def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
         """See `Transport.stream`."""
+
+    async def wait(self, future: Future[_R], timeout_s: float) -> _R:
+        """The result that another task or thread sets; raises TimeoutError if it is too late."""
 
 
 @dataclass(slots=True)
@@ -57,12 +67,15 @@ class LoopConnections:
         self._opened().users += 1
 
     async def leave(self) -> None:
-        try:
+        with suppress(BadRequest):  # closed already, or not this process's to close
             opened = self._opened()
-        except BadRequest:  # not this process's to close
-            return
-        opened.users -= 1
-        if opened.users == 0:
+            opened.users -= 1
+            if opened.users == 0:
+                await self.close()
+
+    async def close(self) -> None:
+        with suppress(BadRequest):
+            opened = self._opened()
             del self._by_loop[asyncio.get_running_loop()]
             await opened.transport.close()
 
@@ -71,6 +84,9 @@ class LoopConnections:
 
     def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
         return self._opened().transport.stream(request, timeout_s)
+
+    async def wait(self, future: Future[_R], timeout_s: float) -> _R:
+        return await asyncio.wait_for(asyncio.wrap_future(future), timeout_s)
 
     def _opened(self) -> _Opened:
         try:

@@ -1,0 +1,116 @@
+"""Sends the requests of one bucket, with what they all carry: options, session and receipt."""
+
+import contextlib
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass, field, replace
+
+from dynamo.client.answers import Answer, is_served
+from dynamo.client.errors import BadAnswer, Unsupported
+from dynamo.client.headers import RECEIPT, SESSION, TTL
+from dynamo.client.listing import Listing
+from dynamo.client.loading import Loads
+from dynamo.client.network.connections import Connections
+from dynamo.client.options import KeyOptions, parameters_of
+from dynamo.client.paths import Name, name_bytes
+from dynamo.client.requests import Request
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.receipts import Receipt, decode_receipt
+from dynamo.errors import CodecError, DynamoError
+
+OnReceipt = Callable[[Receipt], None]
+"""Called with the receipt of a request, before the request returns or raises."""
+
+LISTING_S = 300.0
+"""The default timeout of a listing, which reads every key of the bucket or of the type."""
+
+_OLD_NODE = "the node that answered runs an older release; finish the upgrade of the cluster"
+
+
+@dataclass(slots=True)
+class Shared:
+    """What a client shares with its buckets.
+
+    Attributes:
+        timeout_s: the default limit of a request.
+        checked: the buckets whose resolver was held against their properties.
+    """
+
+    connections: Connections
+    timeout_s: float
+    loads: Loads
+    checked: set[Bucket] = field(default_factory=set)
+
+    async def exchange(self, request: Request, timeout_s: float | None = None) -> Answer:
+        """The first answer with a status below 500."""
+        time_s = self.timeout_s if timeout_s is None else timeout_s
+        return await self.connections.exchange(request, time_s)
+
+    async def names(self, path: str, what: str, timeout_s: float) -> AsyncIterator[str]:
+        """The streamed listing of `what`, "keys" or "buckets", below `path`."""
+        listing = Listing(what)
+        request = Request(method="GET", path=f"{path}/{what}", options=[(what, "stream")])
+        async for chunk in self.connections.stream(request, timeout_s):
+            for name in listing.feed(chunk):
+                yield name
+        if not listing.finished:
+            raise BadAnswer("a listing ended early", definite=True)
+
+
+@dataclass(frozen=True, slots=True)
+class BucketRequests:
+    """The requests for the keys of one bucket."""
+
+    shared: Shared
+    bucket: Bucket
+    on_receipt: OnReceipt | None
+
+    def key(self, name: Name) -> Key:
+        """The key of this name in the bucket."""
+        return Key(*self.bucket, name_bytes(name))
+
+    async def ask(
+        self, key: Key, request: Request, options: KeyOptions, kind: type[KeyOptions]
+    ) -> Answer:
+        """Send a request for `key` with the caller's `options`, which should be of this `kind`.
+
+        Raises:
+            Unsupported: the node ignored the expiry or the session.
+        """
+        parameters = [*request.options, *parameters_of(options, kind)]
+        request = replace(request, options=parameters, encoded_key=encode_key(key))
+        session = options.get("session")
+        sent = () if session is None else session.parts()
+        if session is not None:
+            request = replace(
+                request, headers={**request.headers, SESSION: ",".join(sent) or "new"}
+            )
+        answer = await self._traced(request, options.get("timeout_s"))
+        if session is not None and is_served(answer):
+            if SESSION not in answer.headers:
+                raise Unsupported(f"the session was ignored: {_OLD_NODE}", definite=request.is_read)
+            session.advance(sent, answer.headers[SESSION])
+        if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
+            raise Unsupported(f"the value is stored, but does not expire: {_OLD_NODE}")
+        return answer
+
+    async def _traced(self, request: Request, timeout_s: float | None) -> Answer:
+        if self.on_receipt is None:
+            return await self.shared.exchange(request, timeout_s)
+        request = replace(request, options=[*request.options, ("trace", True)])
+        try:
+            answer = await self.shared.exchange(request, timeout_s)
+        except DynamoError as error:
+            _report(error.receipt, self.on_receipt)
+            raise
+        _report(answer.headers.get(RECEIPT, ""), self.on_receipt)
+        return answer
+
+
+def _sets_expiry(options: Mapping[str, object]) -> bool:
+    return options.get("ttl_s") not in (None, 0, "0")
+
+
+def _report(receipt: str, on_receipt: OnReceipt) -> None:
+    if receipt:
+        with contextlib.suppress(CodecError):  # a malformed receipt must not fail the request
+            on_receipt(decode_receipt(receipt))

@@ -1,0 +1,55 @@
+"""One loader at a time for each key, so that a cold cache does not overload its source."""
+
+import os
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+
+from dynamo.client.network.connections import Connections
+from dynamo.core.ids import Key
+from dynamo.core.values import Value
+from dynamo.errors import DeadlineExceeded
+
+_Outcome = Value | Exception | None
+"""None: the loading caller was cancelled, so another must take over."""
+
+
+class Loads:
+    """The loads in progress in one client, for all its tasks and threads."""
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        # By process too: a forked child has its parent's entries, but nobody who finishes them.
+        self._running: dict[tuple[int, Key], Future[_Outcome]] = {}
+
+    async def share(self, key: Key, load: Callable[[], Awaitable[Value]], wait_s: float) -> Value:
+        """The result or the error of the load of `key` that is in progress, or else of `load`.
+
+        Raises:
+            DeadlineExceeded: another caller's load took longer than `wait_s`.
+        """
+        place = (os.getpid(), key)
+        own: Future[_Outcome] = Future()
+        own.set_running_or_notify_cancel()  # so that a waiter that gives up cannot cancel it
+        while (running := self._running.setdefault(place, own)) is not own:
+            if (value := await self._wait(running, wait_s)) is not None:
+                return value
+        outcome: _Outcome = None
+        try:
+            outcome = await load()
+            return outcome
+        except Exception as error:
+            outcome = error
+            raise
+        finally:
+            del self._running[place]
+            own.set_result(outcome)
+
+    async def _wait(self, running: Future[_Outcome], wait_s: float) -> Value | None:
+        try:
+            outcome = await self._connections.wait(running, wait_s)
+        except TimeoutError:
+            text = f"another caller has been loading this key for over {wait_s:g} s (timeout_s)"
+            raise DeadlineExceeded(text, definite=True) from None
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome

@@ -1,0 +1,47 @@
+"""Read-your-writes: a token that says what one user has written and read."""
+
+import re
+import threading
+from collections.abc import Sequence
+
+from dynamo.errors import BadRequest
+
+_TOKEN = re.compile(r"[\w=.~-]+", re.ASCII)
+_BETWEEN = ":"
+
+
+class Session:
+    """Pass it to requests as `session=`: a read then shows at least what they wrote or read before.
+
+    This holds for the last 16 keys, through any node and with any quorums. A read that cannot reach
+    such a replica fails. To go on in another process, send `session.token` along, in a cookie for
+    example, and make `Session(token)` there. Threads and tasks may share a session.
+    """
+
+    def __init__(self, token: str | None = None) -> None:
+        """Begin a session, or go on with the `token` of one.
+
+        Raises:
+            BadRequest: it is no token.
+        """
+        # One token, or several after parallel requests. The next answer merges them.
+        self._parts = token.split(_BETWEEN) if token else []
+        self._lock = threading.Lock()
+        if not all(map(_TOKEN.fullmatch, self._parts)):
+            raise BadRequest(f"not the token of a session: {token!r:.80}")
+
+    @property
+    def token(self) -> str:
+        """All that the session knows, as ASCII that needs no quoting in a cookie; "" at first."""
+        return _BETWEEN.join(self._parts)
+
+    def parts(self) -> Sequence[str]:
+        """The server's tokens to send with a request."""
+        return self._parts
+
+    def advance(self, sent: Sequence[str], answered: str) -> None:
+        """Replace the tokens that a request carried by the one in its answer."""
+        with self._lock:
+            self._parts = [part for part in self._parts if part not in (*sent, answered)] + [
+                answered
+            ]

@@ -1,0 +1,145 @@
+"""The client for programs without asyncio: the methods of `Client`, run to their end.
+
+    with SyncClient(["http://127.0.0.1:8098", "http://127.0.0.1:8099"]) as client:
+        users = client.bucket("users", codec=JSON)
+        users.put("alice", {"city": "Oslo"})
+        print(users.get("alice").value)
+
+Each method here is made from its asynchronous namesake, and has its signature and docstring.
+`network/blocking.py` says how it runs without an event loop.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import wraps
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from dynamo.client.bucket_requests import OnReceipt
+from dynamo.client.buckets import BucketClient
+from dynamo.client.client import Client
+from dynamo.client.codecs import NO_CODEC, Codec, T
+from dynamo.client.network.blocking import BlockingConnections, finish, iterate
+from dynamo.client.paths import Name
+from dynamo.client.values import Resolver
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+
+_A = TypeVar("_A")
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+
+class _Wrapper(Generic[_A]):
+    """Holds the asynchronous object whose methods are run."""
+
+    def __init__(self, wrapped: _A) -> None:
+        self._wrapped = wrapped
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, _P], Awaitable[_R]],
+) -> Callable[Concatenate[_Wrapper[Any], _P], _R]:
+    @wraps(method)
+    def run(self: _Wrapper[Any], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        return finish(method(self._wrapped, *args, **kwargs))
+
+    return run
+
+
+def _iterating(
+    method: Callable[Concatenate[Any, _P], AsyncIterator[_R]],
+) -> Callable[Concatenate[_Wrapper[Any], _P], Iterator[_R]]:
+    @wraps(method)
+    def run(self: _Wrapper[Any], /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
+        return iterate(method(self._wrapped, *args, **kwargs))
+
+    return run
+
+
+class SyncBucketClient(_Wrapper[BucketClient[T]]):
+    """One bucket of a cluster; see `BucketClient`. Created by `SyncClient.bucket`."""
+
+    get = _blocking(BucketClient[T].get)
+    put = _blocking(BucketClient[T].put)
+    put_returning = _blocking(BucketClient[T].put_returning)
+    delete = _blocking(BucketClient.delete)
+    touch = _blocking(BucketClient.touch)
+    update = _blocking(BucketClient[T].update)
+    get_or_load = _blocking(BucketClient[T].get_or_load)
+    list_keys = _iterating(BucketClient.list_keys)
+    properties = _blocking(BucketClient.properties)
+    set_properties = _blocking(BucketClient.set_properties)
+    reset_properties = _blocking(BucketClient.reset_properties)
+    locate = _blocking(BucketClient.locate)
+    local = _blocking(BucketClient.local)
+
+
+class _BlockingClient(Client):
+    _connections_type = BlockingConnections
+
+
+class SyncClient(_Wrapper[Client]):
+    """Connections to one cluster, for any number of threads; see `Client`.
+
+    It connects at the first request, and again in a forked process, so it can be a global variable
+    of a web application. `close()`, or the end of the last `with` block, waits for the requests in
+    progress and frees the connections and the client's thread. A later request connects again.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        *,
+        timeout_s: float = 10.0,
+        rest_s: float = 2.0,
+        direct: bool = True,
+        all_members: bool = False,
+    ) -> None:
+        """Create a client. Sends nothing yet. The arguments are those of `Client`."""
+        client = _BlockingClient(
+            endpoints, timeout_s=timeout_s, rest_s=rest_s, direct=direct, all_members=all_members
+        )
+        super().__init__(client)
+
+    def __enter__(self) -> Self:
+        finish(self._wrapped.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        finish(self._wrapped.__aexit__(None, None, None))
+
+    def bucket(
+        self,
+        name: Name,
+        *,
+        bucket_type: Name = DEFAULT_BUCKET_TYPE,
+        codec: Codec[T] = NO_CODEC,
+        resolve: Resolver[T] | None = None,
+        on_receipt: OnReceipt | None = None,
+    ) -> SyncBucketClient[T]:
+        """A client for one bucket; see `Client.bucket`."""
+        bucket = self._wrapped.bucket(
+            name, bucket_type=bucket_type, codec=codec, resolve=resolve, on_receipt=on_receipt
+        )
+        return SyncBucketClient(bucket)
+
+    close = _blocking(Client.close)
+    list_buckets = _iterating(Client.list_buckets)
+    ping = _blocking(Client.ping)
+    stats = _blocking(Client.stats)
+    members = _blocking(Client.members)
+    hints = _blocking(Client.hints)
+    wait_for_hints = _blocking(Client.wait_for_hints)
+    ring = _blocking(Client.ring)
+    placement = _blocking(Client.placement)
+    health = _blocking(Client.health)
+    cluster = _blocking(Client.cluster)
+    plan_changes = _blocking(Client.plan_changes)
+    commit_plan = _blocking(Client.commit_plan)
+    abort_move = _blocking(Client.abort_move)
+    divergence = _blocking(Client.divergence)
+    tombstones = _blocking(Client.tombstones)
+    bucket_types = _blocking(Client.bucket_types)
+    bucket_type = _blocking(Client.bucket_type)
+    create_bucket_type = _blocking(Client.create_bucket_type)
+    activate_bucket_type = _blocking(Client.activate_bucket_type)
+    update_bucket_type = _blocking(Client.update_bucket_type)
+    remove = _blocking(Client.remove)
