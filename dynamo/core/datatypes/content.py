@@ -1,0 +1,177 @@
+"""What a key of a data type holds: a tree whose nodes have entries, each named by a dot.
+
+    kind                 its node has
+    string, register     a `Text`; a string also has the `Run`s of its increments
+    counter              a `Run` for each actor that incremented it
+    set, gset            a child for each member, with a `Mark` for each add
+    flag                 one such member while it is enabled
+    hash                 a child for each field, which is a string
+    map                  a child for each field, whose name ends in its kind: `visits_counter`
+    hll                  a `Sketch`
+
+A node exists while it has an entry or a child. So an empty set, map or flag has a `Mark` itself.
+"""
+
+import enum
+import re
+from collections.abc import Iterator
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from dynamo.core.datatypes import hyperloglog
+from dynamo.core.ids import Actor
+
+NUMBERS = range(-(2**63), 2**63)
+"""The values of a counter."""
+
+ENABLED = b""
+"""The member of an enabled flag."""
+
+_NUMBER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+
+
+class Kind(enum.StrEnum):
+    """The data type of a key or of a field of a map."""
+
+    COUNTER = "counter"
+    SET = "set"
+    GSET = "gset"
+    HLL = "hll"
+    MAP = "map"
+    REGISTER = "register"
+    FLAG = "flag"
+    STRING = "string"
+    HASH = "hash"
+    OBJECT = "object"
+    """A plain object, which was written without operations."""
+
+
+FIELD_KINDS = {
+    kind.encode(): kind for kind in (Kind.COUNTER, Kind.SET, Kind.MAP, Kind.REGISTER, Kind.FLAG)
+}
+
+
+class _Entry(Struct, frozen=True, array_like=True, gc=False):
+    """Has the dot of the update that made it."""
+
+    actor: Actor
+    counter: int
+
+
+class Mark(_Entry, frozen=True, tag=0):
+    """Says that its node exists."""
+
+
+class Text(_Entry, frozen=True, tag=1):
+    """An assignment. Of concurrent ones, the latest is shown."""
+
+    time_ms: int
+    text: bytes
+
+
+class Run(_Entry, frozen=True, tag=2):
+    """The increments of one actor, which alone changes it.
+
+    It keeps the dot of its first increment. With a new dot for each, an increment would bring back
+    the earlier ones that a concurrent delete had removed.
+    """
+
+    changes: int
+    total: int
+
+
+class Sketch(_Entry, frozen=True, tag=3):
+    """The registers of a HyperLogLog. Any actor raises them; it keeps its dot as a `Run` does."""
+
+    registers: bytes
+
+
+Entry: TypeAlias = Mark | Text | Run | Sketch
+
+Shown: TypeAlias = "bytes | int | bool | list[bytes] | dict[bytes, Shown]"
+
+
+class Node(Struct, array_like=True, omit_defaults=True, gc=False):
+    """A key, a field or a member."""
+
+    entries: tuple[Entry, ...] = ()
+    children: dict[bytes, "Node"] = {}
+
+    @property
+    def exists(self) -> bool:
+        """Whether anything is left of it."""
+        return bool(self.entries or self.children)
+
+    @property
+    def text(self) -> bytes:
+        """A string or register. Increments count only on top of a text that is a number."""
+        number = self.number if any(type(entry) is Run for entry in self.entries) else None
+        return self._assigned(b"") if number is None else b"%d" % number
+
+    @property
+    def number(self) -> int | None:
+        """The text plus all increments; None if the text is no number."""
+        number = parse_number(self._assigned(b"0"))
+        if number is None:
+            return None
+        return number + sum(entry.total for entry in self.entries if type(entry) is Run)
+
+    def _assigned(self, otherwise: bytes) -> bytes:
+        return next((entry.text for entry in self.entries if type(entry) is Text), otherwise)
+
+    def below(self) -> Iterator["Node"]:
+        """All members and fields, at any depth."""
+        for child in self.children.values():
+            yield child
+            if child.children:
+                yield from child.below()
+
+    def shown(self, kind: Kind) -> Shown:
+        """The value that clients see, with members and fields in the order of their bytes."""
+        match kind:
+            case Kind.COUNTER:
+                return self.number or 0
+            case Kind.SET | Kind.GSET:
+                return sorted(self.children)
+            case Kind.FLAG:
+                return ENABLED in self.children
+            case Kind.HLL:
+                sketches = [entry.registers for entry in self.entries if type(entry) is Sketch]
+                return hyperloglog.estimate(hyperloglog.union(sketches)) if sketches else 0
+            case Kind.HASH | Kind.MAP:
+                return {
+                    name: self.children[name].shown(field_kind(name, kind) or Kind.STRING)
+                    for name in sorted(self.children)
+                }
+        return self.text
+
+
+class Content(Struct, array_like=True, gc=False):
+    """All that a key holds.
+
+    Attributes:
+        created_at_ms: of two kinds that were created concurrently, the later one is shown.
+        expires_at_ms: by the cluster's time; None if never.
+    """
+
+    kind: Kind
+    root: Node
+    created_at_ms: int = 0
+    expires_at_ms: int | None = None
+
+    @property
+    def value(self) -> Shown:
+        """The value that clients see."""
+        return self.root.shown(self.kind)
+
+
+def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
+    """The kind in which the name of a map's field ends; None if it has none."""
+    stem, _, suffix = name.rpartition(b"_")
+    return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None
+
+
+def parse_number(text: bytes) -> int | None:
+    """The number of 64 bits that is written exactly so; None if there is none."""
+    return int(text) if _NUMBER.fullmatch(text) and int(text) in NUMBERS else None

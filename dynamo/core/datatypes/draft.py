@@ -1,0 +1,290 @@
+"""Applies operations to what a key holds. An operation that is refused has changed nothing."""
+
+import math
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes.content import (
+    NUMBERS,
+    Content,
+    Entry,
+    Kind,
+    Mark,
+    Node,
+    Run,
+    Sketch,
+    Text,
+)
+from dynamo.core.datatypes.join import has_removed
+from dynamo.core.datatypes.operations import (
+    Add,
+    Append,
+    Assign,
+    Delete,
+    Increment,
+    Keep,
+    Look,
+    Observe,
+    Operation,
+    Path,
+    Refusal,
+    Remove,
+    Restore,
+    Result,
+    SetText,
+    Take,
+    Touch,
+)
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Dot
+from dynamo.core.siblings import Context
+
+_INSTANT_MS_MAX = 2**53  # the latest that a value can store
+
+_PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
+
+
+class _Refused(Exception):
+    """Has the `Refusal` and the reason as its arguments."""
+
+
+class Draft:
+    """A key's content while one update changes it.
+
+    Attributes:
+        content: None while the key is missing.
+        is_changed: whether there is anything to store.
+    """
+
+    def __init__(
+        self, content: Content | None, dot: Dot, now_ms: int, context: Context | None
+    ) -> None:
+        """Begin with `content`, which is changed in place.
+
+        Args:
+            content: the join of the key's siblings.
+            dot: of the update, for all entries that it makes.
+            now_ms: the cluster's time.
+            context: see `Update`.
+        """
+        self.content = content
+        self.is_changed = False
+        self._dot = dot
+        self._now_ms = now_ms
+        self._context = context
+
+    def apply(self, operation: Operation) -> Result:
+        """Apply one operation."""
+        try:
+            return self._apply(operation)
+        except _Refused as refused:
+            return Result(0, b"", *refused.args)
+
+    def _apply(self, operation: Operation) -> Result:
+        match operation:
+            case Increment(kind, by, path):
+                return Result(self._increment(kind, by, path))
+            case Look():
+                return Result(packed=self._packed())
+            case SetText():
+                return self._set_text(operation)
+            case Touch():
+                return self._touch(operation)
+            case Delete():
+                return Result(self._delete())
+            case Take():
+                old = self._packed_string()
+                return Result(self._delete(), old)
+            case Add(kind, members, path):
+                added = Mark(*self._dot)
+                return Result(self._put(kind, path, {name: Node((added,)) for name in members}))
+            case Assign():
+                return Result(self._assign(operation))
+            case Remove():
+                return Result(self._remove(operation))
+            case Append(text):
+                whole = self._find(Kind.STRING).text + text
+                self._make(Kind.STRING).entries = (self._text(whole, self._find(Kind.STRING)),)
+                return Result(len(whole))
+            case Keep(kind, path):
+                self._make(kind, path).entries = (Mark(*self._dot),)
+            case Observe(members, precision):
+                self._observe(members, precision)
+            case Restore(content):
+                self._restore(content)
+        return Result()
+
+    # -- the key as a whole ----------------------------------------------------------------------
+
+    def _packed(self) -> bytes:
+        return b"" if self.content is None else pack(self.content)
+
+    def _packed_string(self) -> bytes:
+        self._find(Kind.STRING)
+        return self._packed()
+
+    def _delete(self) -> int:
+        existed = self.content is not None
+        self.content = None
+        self.is_changed |= existed
+        return int(existed)
+
+    def _set_text(self, setting: SetText) -> Result:
+        packed = self._packed_string() if setting.returns_old else b""
+        old = self.content
+        if setting.only_if == ("present" if old is None else "missing"):
+            return Result(0, packed)
+        expires_at_ms = old.expires_at_ms if old and setting.keeps_expiry else setting.expires_at_ms
+        text = self._text(setting.text, old.root if old else Node())
+        self._replace(Kind.STRING, Node((text,)), expires_at_ms)
+        return Result(1, packed)
+
+    def _restore(self, content: Content) -> None:
+        if content.kind is Kind.OBJECT:
+            raise _Refused(Refusal.WRONG_KIND, _PLAIN_OBJECT)
+        self._replace(content.kind, self._copy(content.root), content.expires_at_ms)
+
+    def _copy(self, node: Node) -> Node:
+        """A node of another key, whose dots mean nothing here, under the dot of this update."""
+        entries: tuple[Entry, ...] = ()
+        if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
+            entries = (Sketch(*self._dot, hyperloglog.union(sketches)),)
+        elif any(type(entry) is not Mark for entry in node.entries):
+            entries = (self._text(node.text, Node()),)
+        elif node.entries:
+            entries = (Mark(*self._dot),)
+        return Node(entries, {name: self._copy(child) for name, child in node.children.items()})
+
+    def _replace(self, kind: Kind, root: Node, expires_at_ms: int | None) -> None:
+        after_ms = 0 if self.content is None else self.content.created_at_ms + 1
+        self.content = Content(kind, root, max(self._now_ms, after_ms))
+        self._expire(self.content, expires_at_ms)
+
+    def _touch(self, touch: Touch) -> Result:
+        """Entries keep their dots, so a touch undoes no concurrent delete or assignment."""
+        packed = self._packed_string() if touch.returns_old else b""
+        if self.content is None:
+            return Result()
+        if self.content.kind is Kind.OBJECT:
+            raise _Refused(Refusal.WRONG_KIND, _PLAIN_OBJECT)
+        old, new = (
+            math.inf if instant is None else instant
+            for instant in (self.content.expires_at_ms, touch.expires_at_ms)
+        )
+        holds = {
+            "lasting": old == math.inf,
+            "expiring": old < math.inf,
+            "later": new > old,
+            "sooner": new < old,
+        }
+        if not all(holds[condition] for condition in touch.only_if):
+            return Result(0, packed)
+        self._expire(self.content, touch.expires_at_ms)
+        return Result(1, packed)
+
+    def _expire(self, content: Content, at_ms: int | None) -> None:
+        self.is_changed = True
+        content.expires_at_ms = None if at_ms is None else min(at_ms, _INSTANT_MS_MAX)
+        if at_ms is not None and at_ms <= self._now_ms:
+            self.content = None
+
+    # -- entries ---------------------------------------------------------------------------------
+
+    def _increment(self, kind: Kind, by: int, path: Path) -> int:
+        node = self._find(kind, path)
+        number = node.number
+        if number is None:
+            raise _Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
+        runs = (one for one in node.entries if type(one) is Run and one.actor == self._dot.actor)
+        run = next(runs, None) or Run(*self._dot, 0, 0)
+        if number + by not in NUMBERS or run.total + by not in NUMBERS:
+            raise _Refused(Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits")
+        others = [entry for entry in node.entries if entry is not run]
+        longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
+        self._make(kind, path).entries = (*others, longer)
+        return number + by
+
+    def _assign(self, assign: Assign) -> int:
+        old = self._find(assign.kind, assign.path).children
+        fields = {
+            name: Node((self._text(text, old.get(name) or Node()),))
+            for name, text in assign.texts.items()
+            if not (assign.only_if_missing and name in old)
+        }
+        return self._put(assign.kind, assign.path, fields)
+
+    def _text(self, text: bytes, old: Node) -> Text:
+        """A text that is later than the one it replaces, and so than those which that one hid."""
+        times_ms = [entry.time_ms + 1 for entry in old.entries if type(entry) is Text]
+        return Text(*self._dot, max([self._now_ms, *times_ms]), text)
+
+    def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
+        """Replace children. Returns how many did not exist."""
+        count = len(new.keys() - self._find(kind, path).children.keys())
+        if new:
+            self._make(kind, path).children.update(new)
+        return count
+
+    def _observe(self, members: Iterable[bytes], precision: int) -> None:
+        node = self._make(Kind.HLL)
+        sketches = [entry for entry in node.entries if type(entry) is Sketch]
+        first, *others = sketches or [Sketch(*self._dot, b"")]
+        registers = hyperloglog.added(first.registers, members, precision)
+        node.entries = (replace(first, registers=registers), *others)
+
+    def _remove(self, remove: Remove) -> int:
+        children = self._find(remove.kind, remove.path).children
+        for name in remove.names if remove.must_exist else ():
+            if name not in children:
+                shown = name.decode(errors="replace")
+                raise _Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
+        present = [name for name in dict.fromkeys(remove.names) if name in children]
+        for name in present:
+            if self._context is None or not _spare(children[name], self._context):
+                del children[name]
+        if present:
+            self.is_changed = True
+            self._drop_if_empty(remove.kind, remove.path)
+        return sum(name not in children for name in present)
+
+    # -- nodes -----------------------------------------------------------------------------------
+
+    def _find(self, kind: Kind, path: Path = ()) -> Node:
+        """The node at a path; an empty one if it is missing."""
+        if self.content is None:
+            return Node()
+        if self.content.kind is Kind.OBJECT:
+            raise _Refused(Refusal.WRONG_KIND, _PLAIN_OBJECT)
+        if self.content.kind is not kind:
+            raise _Refused(Refusal.WRONG_KIND, f"the key holds a {self.content.kind}, not a {kind}")
+        node = self.content.root
+        for name in path:
+            node = node.children.get(name) or Node()
+        return node
+
+    def _make(self, kind: Kind, path: Path = ()) -> Node:
+        """The node at a path, for the caller to put something into."""
+        if self.content is None:
+            self.content = Content(kind, Node(), self._now_ms)
+        node = self._find(kind)
+        for name in path:
+            node = node.children.setdefault(name, Node())
+        self.is_changed = True
+        return node
+
+    def _drop_if_empty(self, kind: Kind, path: Path) -> None:
+        while not self._find(kind, path).exists:
+            if not path:
+                self.content = None
+                return
+            del self._find(kind, path[:-1]).children[path[-1]]
+            path = path[:-1]
+
+
+def _spare(node: Node, context: Context) -> bool:
+    """Remove from a node all that a context covers. Returns whether anything is left."""
+    node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
+    node.children = {name: child for name, child in node.children.items() if _spare(child, context)}
+    return node.exists

@@ -1,0 +1,205 @@
+"""What a client can do to a data type. Operations are data, so they can be sent to another node.
+
+`draft.py` applies them. `kind` is the kind that the key must have, and gets if it is missing.
+`path` names a field of a map or hash, from the outside in; () is the key itself. A field that is
+missing is made, and a key or field of which nothing is left is gone, unless `Keep` keeps it.
+"""
+
+import enum
+from typing import Annotated, Literal, TypeAlias
+
+from msgspec import Meta, Struct
+
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
+from dynamo.core.datatypes.versions import unpack_content
+from dynamo.core.ids import Actor
+
+DEPTH_MAX = 32
+"""The deepest nesting of maps."""
+
+Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
+
+
+class _Operation(Struct, frozen=True, array_like=True, tag=True):
+    """Is sent with the name of its class."""
+
+
+class Look(_Operation, frozen=True):
+    """Changes nothing. Result: `found`, the key as the operations before have left it."""
+
+
+class SetText(_Operation, frozen=True):
+    """Replaces the key, of any kind, by a string. Result: 1 if it did.
+
+    Attributes:
+        only_if: the key must be missing, or present. Of clients that find it missing, one wins.
+        expires_at_ms: by the cluster's time; None if never.
+        keeps_expiry: the expiry of the replaced key counts instead.
+        returns_old: the key must be a string or missing, and the result has it in `found`.
+    """
+
+    text: bytes
+    only_if: Literal["missing", "present"] | None = None
+    expires_at_ms: int | None = None
+    keeps_expiry: bool = False
+    returns_old: bool = False
+
+
+class Append(_Operation, frozen=True):
+    """Assigns a string its text and this one. Result: the new length."""
+
+    text: bytes
+
+
+class Take(_Operation, frozen=True):
+    """Deletes a string. Result: `found`. Of the clients that take it, one wins."""
+
+
+class Delete(_Operation, frozen=True):
+    """Deletes the key, of any kind. Result: 1 if it existed."""
+
+
+class Touch(_Operation, frozen=True):
+    """Changes when the key expires; an instant in the past deletes it. Result: 1 if it did.
+
+    Attributes:
+        expires_at_ms: by the cluster's time; None if never.
+        only_if: all must hold. The key has no expiry, or has one; the new one is later, or sooner.
+        returns_old: the key must be a string or missing, and the result has it in `found`.
+    """
+
+    expires_at_ms: int | None
+    only_if: tuple[Literal["lasting", "expiring", "later", "sooner"], ...] = ()
+    returns_old: bool = False
+
+
+class Restore(_Operation, frozen=True):
+    """Replaces the key by a copy of what another one holds, with its expiry."""
+
+    content: Content
+
+
+class Increment(_Operation, frozen=True):
+    """Adds to a counter, or to a string that is a number. Result: the sum."""
+
+    kind: Kind
+    by: int
+    path: Path = ()
+
+
+class Assign(_Operation, frozen=True):
+    """Sets fields of a hash, or registers of a map. Result: how many are new.
+
+    Attributes:
+        only_if_missing: existing ones stay. Of clients that find one missing, one wins.
+    """
+
+    kind: Kind
+    texts: dict[bytes, bytes]
+    path: Path = ()
+    only_if_missing: bool = False
+
+
+class Add(_Operation, frozen=True):
+    """Adds members to a set. Result: how many are new."""
+
+    kind: Kind
+    members: tuple[bytes, ...]
+    path: Path = ()
+
+
+class Remove(_Operation, frozen=True):
+    """Removes members or fields, as far as the update's context covers them. Result: how many.
+
+    Attributes:
+        must_exist: refuse the operation if one of them is missing.
+    """
+
+    kind: Kind
+    names: tuple[bytes, ...]
+    path: Path = ()
+    must_exist: bool = False
+
+
+class Keep(_Operation, frozen=True):
+    """Lets a set, map or flag exist even while it is empty."""
+
+    kind: Kind
+    path: Path = ()
+
+
+class Observe(_Operation, frozen=True):
+    """Adds members to a HyperLogLog."""
+
+    members: tuple[bytes, ...]
+    precision: Annotated[int, Meta(ge=PRECISION_MIN, le=PRECISION_MAX)]
+
+
+Operation: TypeAlias = (
+    Look
+    | SetText
+    | Append
+    | Take
+    | Delete
+    | Touch
+    | Restore
+    | Increment
+    | Assign
+    | Add
+    | Remove
+    | Keep
+    | Observe
+)
+
+
+class Update(Struct, frozen=True, array_like=True):
+    """Operations on one key, which are applied in their order and stored as one write.
+
+    Attributes:
+        context: the dots that the client has seen; `Remove` spares all others. None: it spares
+            nothing.
+        is_atomic: if one operation is refused, none has an effect.
+    """
+
+    operations: tuple[Operation, ...]
+    context: dict[Actor, int] | None = None
+    is_atomic: bool = False
+
+
+class Refusal(enum.Enum):
+    """Why an operation had no effect."""
+
+    WRONG_KIND = "wrong kind"
+    NOT_A_NUMBER = "not a number"
+    OVERFLOW = "overflow"
+    NOT_PRESENT = "not present"
+
+
+class Result(Struct, frozen=True, array_like=True):
+    """What one operation did.
+
+    Attributes:
+        number: see each operation.
+        packed: `found`, encoded.
+        refusal: None if the operation was applied.
+        reason: the refusal as a sentence.
+    """
+
+    number: int = 0
+    packed: bytes = b""
+    refusal: Refusal | None = None
+    reason: str = ""
+
+    @property
+    def found(self) -> Content | None:
+        """What the key held, for operations that tell it; None if it was missing."""
+        return unpack_content(self.packed) if self.packed else None
+
+
+def has_one_winner(operation: Operation) -> bool:
+    """Whether at most one of several concurrent clients may be told that this succeeded."""
+    match operation:
+        case SetText(only_if="missing") | Take() | Assign(only_if_missing=True):
+            return True
+    return False

@@ -1,0 +1,108 @@
+"""Rules for data types that look right and are not. Models and simulations find each of them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+
+from dynamo.core.datatypes import join, updates
+from dynamo.core.datatypes.content import Kind, Run
+from dynamo.core.datatypes.draft import Draft
+from tests.planted.replacing import replaced
+
+
+@contextmanager
+def expires_then_chooses() -> Iterator[None]:
+    """Expired siblings are left out before the newest is chosen."""
+
+    def wrong(right):
+        def joined(versions, now_ms):
+            alive = [one for one in versions if one.content is None or right([one], now_ms)]
+            return right(alive, now_ms)
+
+        return joined
+
+    with replaced(join, "join", wrong):
+        yield
+
+
+@contextmanager
+def a_touch_is_a_write() -> Iterator[None]:
+    """A touch writes the content anew, under its own dot and time."""
+
+    def wrong(right):
+        def touch(draft, operation):
+            result = right(draft, operation)
+            if draft.content is not None:
+                draft.content.root = draft._copy(draft.content.root)
+            return result
+
+        return touch
+
+    with replaced(Draft, "_touch", wrong):
+        yield
+
+
+@contextmanager
+def deletes_do_not_say_what_they_saw() -> Iterator[None]:
+    """Tombstones and strings are stored without the key's clock."""
+
+    def wrong(right):
+        def to_value(version, now_ms):
+            is_plain = version.content is None or version.content.kind is Kind.STRING
+            return right(version._replace(seen={}) if is_plain else version, now_ms)
+
+        return to_value
+
+    with replaced(updates, "to_value", wrong):
+        yield
+
+
+@contextmanager
+def runs_move() -> Iterator[None]:
+    """Each increment gives its run a new dot."""
+
+    def wrong(right):
+        def increment(draft, kind, by, path):
+            number = right(draft, kind, by, path)
+            node = draft._find(kind, path)
+            *others, run = node.entries
+            assert type(run) is Run
+            node.entries = (*others, replace(run, counter=draft._dot.counter))
+            return number
+
+        return increment
+
+    with replaced(Draft, "_increment", wrong):
+        yield
+
+
+@contextmanager
+def replaces_what_the_client_saw() -> Iterator[None]:
+    """An update replaces the siblings that the client's context covers, joined or not."""
+
+    def wrong(right):
+        def after(state, actor, floor, update, *more):
+            updated = right(state, actor, floor, update, *more)
+            if updated.state is state:
+                return updated
+            return updated._replace(state=updated.state.supersede(update.context or {}))
+
+        return after
+
+    with replaced(updates, "state_after_update", wrong):
+        yield
+
+
+@contextmanager
+def a_delete_wins() -> Iterator[None]:
+    """A tombstone hides every concurrent value."""
+
+    def wrong(right):
+        def joined(versions, now_ms):
+            return right(versions, now_ms) if all(one.content for one in versions) else None
+
+        return joined
+
+    with replaced(join, "join", wrong):
+        yield

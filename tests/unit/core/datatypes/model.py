@@ -1,0 +1,261 @@
+"""One key on three replicas, with the real join and updates, and judges that know only history.
+
+loose    no quorums: any replica takes any command; late messages, restarts, lost disks, collection
+strict   R = W = 2, one command at a time: the answers are those of a single copy
+
+Command `n` adds or assigns 4**n, so a number tells which commands it counts, and how often.
+"""
+
+import itertools
+from collections import defaultdict
+from typing import NamedTuple
+
+from dynamo.core.datatypes import join, updates
+from dynamo.core.datatypes.content import Kind, Mark, Run, Text
+from dynamo.core.datatypes.operations import (
+    Add,
+    Assign,
+    Delete,
+    Increment,
+    Remove,
+    SetText,
+    Touch,
+    Update,
+)
+from dynamo.core.siblings import EMPTY
+
+STEPS = 24
+
+MIXES = (
+    ("set", "set", "delete", "touch"),
+    ("add", "add", "remove", "delete"),
+    ("add", "add", "remove"),
+    ("increment",),
+    ("increment", "increment", "delete", "set"),
+    ("add", "remove", "touch", "delete"),
+    ("set", "delete", "touch", "increment", "add", "remove"),
+    ("add in", "add in", "remove in", "increment in", "assign in", "remove field"),
+)
+
+
+class Broken(Exception):
+    """A rule does not hold."""
+
+
+class Command(NamedTuple):
+    """`path` is where it adds, and below which it removes what it has seen, if it `replaces`."""
+
+    name: str
+    operation: object
+    path: tuple
+    replaces: bool
+
+
+def draw(rng, names, number, now_ms):
+    name, member, amount = rng.choice(names), rng.choice((b"a", b"b")), 4**number
+    at_ms = rng.choice((None, now_ms + 10, now_ms + 40, now_ms + 100))
+    field = rng.choice((b"s_set", b"n_counter", b"r_register"))
+    text, inner = b"%d" % amount, (b"m_map",)
+    members, counter = (*inner, b"s_set"), (*inner, b"n_counter")
+    commands = {
+        "set": (SetText(text, expires_at_ms=at_ms), (), True),
+        "delete": (Delete(), (), True),
+        "touch": (Touch(at_ms), (), False),
+        "increment": (Increment(Kind.STRING, amount), (), False),
+        "add": (Add(Kind.SET, (member,)), (member,), True),
+        "remove": (Remove(Kind.SET, (member,)), (member,), True),
+        "add in": (Add(Kind.MAP, (member,), members), (*members, member), True),
+        "remove in": (Remove(Kind.MAP, (member,), members), (*members, member), True),
+        "increment in": (Increment(Kind.MAP, amount, counter), counter, False),
+        "assign in": (
+            Assign(Kind.MAP, {b"r_register": text}, inner),
+            (*inner, b"r_register"),
+            True,
+        ),
+        "remove field": (Remove(Kind.MAP, (field,), inner), (*inner, field), True),
+    }
+    return Command(name, *commands[name])
+
+
+def read(state, now_ms):
+    return join.content_of(join.values_of(state), now_ms)
+
+
+def is_dead(state, now_ms):
+    return len(state) and not any(value.is_alive(now_ms) for value in join.values_of(state))
+
+
+class Replica:
+    """`past` is the commands that it has heard of; unlike its state, it is never collected."""
+
+    def __init__(self, actors, skew_ms):
+        self.actors, self.skew_ms, self.state, self.past = actors, skew_ms, EMPTY, frozenset()
+        self.restart()
+
+    def restart(self):
+        self.actor, self.floor = next(self.actors).to_bytes(8), 0
+
+    def take(self, state, past=frozenset()):
+        self.state, self.past = self.state.merge(state), self.past | past
+
+    def run(self, operation, now_ms, context=None):
+        """Returns the dot of the write; None if there was none."""
+        before, update = self.state, Update((operation,), context)
+        after = updates.state_after_update(before, self.actor, self.floor, update, now_ms, 2**20)
+        self.state, self.floor = after.state, self.floor + 1
+        return None if after.state is before else (self.actor, after.state.seen()[self.actor])
+
+
+def commands_in(content, by_dot):
+    """The numbers of the commands whose effect is shown."""
+    if content is None:
+        return set()
+    entries = [entry for node in (content.root, *content.root.below()) for entry in node.entries]
+    total = sum(entry.total for entry in entries if type(entry) is Run)
+    total += sum(int(entry.text) for entry in entries if type(entry) is Text)
+    digits = [total >> 2 * at & 3 for at in range(total.bit_length())]
+    if max(digits, default=0) > 1:
+        raise Broken("a command counts twice")
+    added = {by_dot[entry.actor, entry.counter] for entry in entries if type(entry) is Mark}
+    return added | {at for at, digit in enumerate(digits) if digit}
+
+
+class Loose:
+    def __init__(self, rng):
+        self.rng, self.actors, self.now_ms = rng, itertools.count(1), 1000
+        self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1000))) for _ in range(3)]
+        self.names = rng.choice(MIXES)
+        self.flying, self.history, self.by_dot = [], [], {}
+        self.removed_by = defaultdict(set)
+
+    def step(self):
+        rng = self.rng
+        one, other, choice = rng.choice(self.replicas), rng.choice(self.replicas), rng.random()
+        if choice < 0.45:
+            self.command(one, other)
+        elif choice < 0.63:
+            other.take(one.state, one.past)
+        elif choice < 0.71 and self.flying:
+            other.take(*self.flying.pop(rng.randrange(len(self.flying))))
+        elif choice < 0.82:
+            self.now_ms += rng.choice((1, 15, 120))
+        elif choice < 0.87:
+            one.restart()
+        elif choice < 0.89 and other is not one:
+            other.take(one.state, one.past)
+            self.replicas[self.replicas.index(one)] = Replica(self.actors, one.skew_ms)
+        else:
+            self.synchronise()
+            if all(is_dead(one.state, self.now_ms + one.skew_ms) for one in self.replicas):
+                self.flying.clear()  # the waits of the collector
+                for one in rng.sample(self.replicas, rng.choice((1, 2, 3))):
+                    one.state = EMPTY
+
+    def command(self, at, read_at):
+        number, now_ms = len(self.history), self.now_ms + at.skew_ms
+        command, context, seen = draw(self.rng, self.names, number, now_ms), None, at.past
+        if command.name.startswith("remove") and self.rng.random() < 0.5:
+            context, seen = read_at.state.seen(), at.past & read_at.past
+        dot = at.run(command.operation, now_ms, context)
+        if dot is None:
+            return
+        for earlier in seen if command.replaces else ():
+            if self.history[earlier].path[: len(command.path)] == command.path:
+                self.removed_by[earlier].add(number)
+        self.history.append(command)
+        self.by_dot[dot] = number
+        at.past |= {number}
+        self.flying.append((at.state, at.past))
+
+    def synchronise(self):
+        for one, other in itertools.permutations(self.replicas, 2):
+            other.take(one.state, one.past)
+
+    def judge(self, replica):
+        before = None
+        for ahead_ms in (0, 20, 60, 2000):
+            content = read(replica.state, self.now_ms + replica.skew_ms + ahead_ms)
+            shown = commands_in(content, self.by_dot)
+            if any(self.removed_by[number] & replica.past for number in shown):
+                raise Broken("a removed value is back")
+            if before is not None and not shown <= before:
+                raise Broken("expiry uncovers a hidden value")
+            before = shown
+
+    def judge_the_end(self):
+        self.synchronise()
+        self.judge(self.replicas[0])
+        first, *others = (read(replica.state, self.now_ms) for replica in self.replicas)
+        if any(other != first for other in others):
+            raise Broken("replicas differ")
+        if {"set", "touch"} & set(self.names):
+            return
+        shown = commands_in(first, self.by_dot)
+        removals = [command.path for command in self.history if command.name == "remove field"]
+        for number, command in enumerate(self.history):
+            is_add = command.name.startswith("add") and not self.removed_by[number]
+            is_increment = command.name.startswith("increment") and command.path not in removals
+            if (is_add or is_increment) and number not in shown:
+                raise Broken("an addition is lost")
+
+
+def loose(rng):
+    world = Loose(rng)
+    for _ in range(STEPS):
+        before = [replica.state for replica in world.replicas]
+        world.step()
+        for replica, state in zip(world.replicas, before, strict=True):
+            if replica.state is not state:
+                world.judge(replica)
+    world.judge_the_end()
+
+
+class SingleCopy:
+    """What one copy holds: by member or command, the number of the command that put it there."""
+
+    def __init__(self):
+        self.kind, self.held, self.expires_at_ms = None, {}, None
+
+    def run(self, command, number, now_ms):
+        name, operation = command.name, command.operation
+        if self.expires_at_ms is not None and self.expires_at_ms <= now_ms:
+            self.__init__()
+        if name == "set":
+            self.kind, self.held = "string", {number: number}
+            self.expires_at_ms = operation.expires_at_ms
+        elif name == "touch":
+            self.expires_at_ms = operation.expires_at_ms
+        elif name == "increment" and self.kind != "set":
+            self.kind, self.held[number] = "string", number
+        elif name == "add" and self.kind != "string":
+            self.kind, self.held[command.path] = "set", number
+        elif name == "remove":
+            self.held.pop(command.path, None)
+        if name == "delete" or not self.held:
+            self.__init__()
+
+
+def strict(rng):
+    actors, now_ms, single, by_dot = itertools.count(1), 1000, SingleCopy(), {}
+    replicas, names = [Replica(actors, 0) for _ in range(3)], rng.choice(MIXES[:-1])
+    for number in range(STEPS):
+        at, asked = rng.sample(replicas, 2)
+        told = rng.choice([other for other in replicas if other is not at])
+        now_ms += rng.choice((0, 0, 1, 15))
+        if rng.random() < 0.1:
+            at.restart()
+        command = draw(rng, names, number, now_ms)
+        at.take(asked.state)
+        by_dot[at.run(command.operation, now_ms)] = number
+        told.take(at.state)
+        single.run(command, number, now_ms)
+        whole = replicas[0].state.merge(replicas[1].state).merge(replicas[2].state)
+        if rng.random() < 0.3 and is_dead(whole, now_ms):
+            now_ms += 60
+            for replica in replicas:
+                replica.state = rng.choice((whole, EMPTY))
+        for one, other in itertools.combinations(replicas, 2):
+            content = read(one.state.merge(other.state), now_ms)
+            found = commands_in(content, by_dot), content and content.expires_at_ms
+            if found != (set(single.held.values()), single.expires_at_ms):
+                raise Broken("a read differs from that of a single copy")

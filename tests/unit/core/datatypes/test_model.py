@@ -1,0 +1,58 @@
+"""The join keeps its promises in the model's worlds, and each wrong rule breaks one."""
+
+import itertools
+from random import Random
+
+import pytest
+
+from dynamo.core.datatypes.join import join, values_of
+from dynamo.core.datatypes.versions import to_version
+from tests.planted import datatype_bugs as bugs
+from tests.search import sized
+from tests.unit.core.datatypes import model
+
+
+@pytest.mark.parametrize("world", [model.loose, model.strict])
+def test_no_rule_is_broken(world):
+    for seed in range(sized(60, thorough=5000)):
+        world(Random(seed))
+
+
+@pytest.mark.parametrize(
+    ("bug", "world", "rule"),
+    [
+        (bugs.expires_then_chooses, model.loose, "is back|uncovers"),
+        (bugs.a_touch_is_a_write, model.loose, "is back"),
+        (bugs.deletes_do_not_say_what_they_saw, model.loose, "is back"),
+        (bugs.runs_move, model.loose, "is back"),
+        (bugs.replaces_what_the_client_saw, model.loose, "is lost"),
+        (bugs.a_delete_wins, model.strict, "differs"),
+    ],
+)
+def test_a_wrong_rule_is_found(bug, world, rule):
+    def search():
+        for seed in range(1000):
+            world(Random(seed))
+
+    with bug(), pytest.raises(model.Broken, match=rule):
+        search()
+
+
+def test_the_join_is_commutative_associative_and_idempotent():
+    joined_siblings = 0
+    for seed in range(sized(25, thorough=2000)):
+        world = model.Loose(Random(seed))
+        for _ in range(model.STEPS):
+            world.command(*world.rng.sample(world.replicas, 2))
+            if world.rng.random() < 0.3:
+                world.step()
+        states = [replica.state for replica in world.replicas]
+        whole = states[0].merge(states[1]).merge(states[2])
+        expected = model.read(whole, world.now_ms)
+        for a, b, c in itertools.permutations(states):
+            assert model.read(a.merge(b.merge(c)).merge(a), world.now_ms) == expected
+        versions = [to_version(value) for value in values_of(whole)]
+        joined_siblings += len(versions) > 1
+        for order in itertools.permutations(versions[:3]):
+            assert join([*order, *versions[3:], *order[:1]], world.now_ms) == expected
+    assert joined_siblings > 10

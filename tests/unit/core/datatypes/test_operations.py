@@ -1,0 +1,249 @@
+"""What each operation does to one copy of a key, and what it answers."""
+
+from random import Random
+
+import pytest
+
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes.content import Kind, parse_number
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.operations import (
+    Add,
+    Append,
+    Assign,
+    Delete,
+    Increment,
+    Keep,
+    Look,
+    Observe,
+    Refusal,
+    Remove,
+    Restore,
+    SetText,
+    Take,
+    Touch,
+    Update,
+)
+from dynamo.core.datatypes.updates import MEMBERS_MAX, state_after_update
+from dynamo.core.datatypes.versions import unpack_content
+from dynamo.core.siblings import EMPTY
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, CodecError
+
+NOW_MS = 1000
+STRING, HASH, SET, MAP = Kind.STRING, Kind.HASH, Kind.SET, Kind.MAP
+
+
+class Copy:
+    def __init__(self, name=b"a", state=EMPTY):
+        self.actor, self.state = name * 8, state
+
+    def run(self, *operations, bytes_max=2**20, **options):
+        update = Update(operations, **options)
+        self.updated = state_after_update(self.state, self.actor, 0, update, NOW_MS, bytes_max)
+        self.state = self.updated.state
+        return [result.refusal or result.number for result in self.updated.results]
+
+    def merged(self, other):
+        return Copy(b"m", self.state.merge(other.state))
+
+    @property
+    def content(self):
+        return content_of(values_of(self.state), NOW_MS)
+
+    @property
+    def value(self):
+        return self.content and self.content.value
+
+
+@pytest.mark.parametrize(
+    ("operations", "results", "value"),
+    [
+        (
+            [SetText(b"a", "present"), SetText(b"b", "missing"), SetText(b"c", "missing")],
+            [0, 1, 0],
+            b"b",
+        ),
+        (
+            [SetText(b"10"), Increment(STRING, 5), Append(b"0"), Increment(STRING, 1)],
+            [1, 15, 3, 151],
+            b"151",
+        ),
+        ([SetText(b"007"), Increment(STRING, 1)], [1, Refusal.NOT_A_NUMBER], b"007"),
+        (
+            [Increment(STRING, -(2**63)), Increment(STRING, -1)],
+            [-(2**63), Refusal.OVERFLOW],
+            b"%d" % -(2**63),
+        ),
+        ([Increment(STRING, 3), Delete(), Delete(), Increment(STRING, 1)], [3, 1, 0, 1], b"1"),
+        (
+            [Add(SET, (b"a",)), Take(), SetText(b"", returns_old=True)],
+            [1, *[Refusal.WRONG_KIND] * 2],
+            [b"a"],
+        ),
+        ([Add(SET, (b"a",)), SetText(b"")], [1, 1], b""),
+        ([Add(SET, (b"a", b"a")), Remove(SET, (b"a", b"a", b"z"))], [1, 1], None),
+        ([Add(SET, (b"a",)), Keep(SET), Remove(SET, (b"a",))], [1, 0, 1], []),
+        (
+            [Add(SET, (b"a",)), Remove(SET, (b"a", b"z"), must_exist=True)],
+            [1, Refusal.NOT_PRESENT],
+            [b"a"],
+        ),
+        ([Assign(HASH, {b"n": b"1"}), Increment(HASH, 2, (b"n",))], [1, 3], {b"n": b"3"}),
+        (
+            [Assign(HASH, {b"f_set": b"1"}), Assign(HASH, {b"f_set": b"2"}, (), True)],
+            [1, 0],
+            {b"f_set": b"1"},
+        ),
+        (
+            [Add(MAP, (b"x",), (b"m_map", b"s_set")), Remove(MAP, (b"x",), (b"m_map", b"s_set"))],
+            [1, 1],
+            None,
+        ),
+        ([Touch(2000), SetText(b"a"), Touch(NOW_MS)], [0, 1, 1], None),
+        ([SetText(b"a", expires_at_ms=-1)], [1], None),
+    ],
+)
+def test_operations_of_one_update_answer_as_they_do_one_by_one(operations, results, value):
+    together, apart = Copy(), Copy()
+    assert (together.run(*operations), together.value) == (results, value)
+    assert ([apart.run(operation)[0] for operation in operations], apart.value) == (results, value)
+
+
+def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
+    copy = Copy()
+    copy.run(SetText(b"1", expires_at_ms=5000))
+    copy.run(Increment(STRING, 1), SetText(b"2", keeps_expiry=True))
+    touches = Touch(9000, ("lasting",)), Touch(9000, ("sooner",)), Touch(4000, ("later",))
+    assert (copy.run(*touches), copy.content.expires_at_ms) == ([0, 0, 0], 5000)
+    assert copy.run(Touch(2**63 - 1, ("expiring", "later"))) == [1]
+    assert copy.content.expires_at_ms > 2**50
+    copy.run(SetText(b"3"))
+    assert copy.content.expires_at_ms is None
+
+
+def test_a_look_shows_the_key_between_two_operations():
+    copy = Copy()
+    copy.run(Look(), Add(SET, (b"a",)), Look(), Add(SET, (b"b",)))
+    assert [result.found and result.found.value for result in copy.updated.results[::2]] == [
+        None,
+        [b"a"],
+    ]
+
+
+def test_an_atomic_update_with_a_refused_operation_changes_nothing():
+    copy = Copy()
+    copy.run(Add(SET, (b"a",)), Increment(STRING, 1), is_atomic=True)
+    assert copy.state is EMPTY
+
+
+@pytest.mark.parametrize("claim", [SetText(b"", "missing"), Assign(HASH, {b"f": b""}, (), True)])
+def test_only_a_claim_that_succeeds_has_to_be_confirmed(claim):
+    copy = Copy()
+    assert [copy.run(claim) and copy.updated.has_won for _ in range(2)] == [True, False]
+
+
+def test_a_removal_with_a_context_spares_what_was_added_since():
+    copy = Copy()
+    copy.run(Add(MAP, (b"old", b"again"), (b"s_set",)))
+    context = copy.state.seen()
+    copy.run(Add(MAP, (b"new", b"again"), (b"s_set",)))
+    copy.run(Remove(MAP, (b"s_set",)), context=context)
+    assert copy.value == {b"s_set": [b"again", b"new"]}
+
+
+def test_a_restored_copy_survives_a_delete_that_has_seen_the_dots_of_its_original():
+    original, target = Copy(), Copy()
+    original.run(Assign(HASH, {b"n": b"1"}), Increment(HASH, 1, (b"n",)), Touch(5000))
+    target.run(SetText(b"old"))
+    deleter = Copy(b"b", target.state)
+    deleter.run(Delete())
+    target.run(Restore(original.content))
+    joined = target.merged(deleter).content
+    assert (joined.value, joined.expires_at_ms) == ({b"n": b"2"}, 5000)
+
+
+def test_a_plain_object_is_replaced_only_by_operations_that_replace_any_kind():
+    copy = Copy(state=EMPTY.write(b"p" * 8, encode_value(Value(body=b"plain")), {}, 0))
+    counter = Copy(b"c")
+    counter.run(Increment(Kind.COUNTER, 1))
+    both = copy.merged(counter)
+    assert both.run(Increment(Kind.COUNTER, 1), Touch(5000)) == [Refusal.WRONG_KIND] * 2
+    assert (len(both.state), both.value, copy.content.kind) == (2, 1, Kind.OBJECT)
+    assert (both.run(Delete()), both.value) == ([1], None)
+
+
+def test_metadata_does_not_grow_with_the_number_of_updates():
+    copies, rng, sizes = [Copy(b"a"), Copy(b"b"), Copy(b"c")], Random(1), []
+    for number in range(400):
+        copy, other = rng.sample(copies, 2)
+        copy.state = copy.state.merge(other.state)
+        copy.run(
+            Keep(MAP, (b"s_set",)),
+            Remove(
+                MAP, tuple(b"%d" % old for old in range(max(number - 30, 0), number)), (b"s_set",)
+            ),
+            Add(MAP, (b"%d" % number, b"always"), (b"s_set",)),
+            Increment(MAP, 1, (b"n_counter",)),
+            Assign(MAP, {b"r_register": b"x"}),
+        )
+        sizes.append(len(encode_siblings(copy.state)))
+    assert max(sizes[200:]) < 1.2 * max(sizes[:50])
+    assert copies[0].merged(copies[1]).merged(copies[2]).value[b"n_counter"] == 400
+
+
+def test_a_key_beyond_the_limit_of_members_can_shrink_but_not_grow():
+    one, other = Copy(b"a"), Copy(b"b")
+    one.run(Add(SET, tuple(b"%d" % number for number in range(MEMBERS_MAX))))
+    other.run(Add(SET, (b"x", b"y")))
+    with pytest.raises(BadRequest, match=str(MEMBERS_MAX)):
+        one.run(Add(SET, (b"x",)))
+    one.state = other.state = one.state.merge(other.state)
+    assert one.run(Remove(SET, (b"x",))) == [1]
+
+
+def test_values_and_answers_beyond_the_limit_of_bytes_are_refused():
+    copy = Copy()
+    with pytest.raises(BadRequest, match="value"):
+        copy.run(SetText(bytes(200)), bytes_max=100)
+    with pytest.raises(BadRequest, match="answers"):
+        copy.run(SetText(bytes(50)), Look(), Look(), bytes_max=100)
+
+
+@pytest.mark.parametrize("count", [0, 1, 5, 300, 3000, 30_000])
+def test_a_sketch_estimates_within_three_standard_errors(count):
+    registers = hyperloglog.added(b"", (b"%d" % number for number in range(count)), 10)
+    assert abs(hyperloglog.estimate(registers) - count) <= 3 * 1.04 / 2**5 * count
+
+
+def test_concurrent_sketches_of_any_precision_join_to_the_sketch_of_all_members():
+    members = tuple(b"%d" % number for number in range(900))
+    first, apart, whole = Copy(b"a"), Copy(b"c"), Copy()
+    first.run(Observe(members[:100], 12))
+    second = Copy(b"b", first.state)
+    first.run(Observe(members[:400], 12))
+    second.run(Observe(members[300:700], 8))
+    apart.run(Observe(members[600:], 10))
+    whole.run(Observe(members, 8))
+    assert first.merged(second).merged(apart).value == whole.value
+
+
+@pytest.mark.parametrize("text", [b"", b"+1", b"-0", b" 1", b"1\n", b"1_0", b"%d" % 2**63])
+def test_only_the_shortest_form_of_a_number_is_one(text):
+    assert parse_number(text) is None
+
+
+def test_damaged_content_is_a_codec_error_or_other_content():
+    copy, rng = Copy(), Random(2)
+    copy.run(Add(MAP, (b"x",), (b"s_set",)), Increment(MAP, 1, (b"n_counter",)))
+    [value] = values_of(copy.state)
+    refused = 0
+    for _ in range(500):
+        damaged = bytearray(value.body)
+        damaged[rng.randrange(len(damaged))] = rng.randrange(256)
+        try:
+            assert unpack_content(bytes(damaged)).value is not None
+        except CodecError:
+            refused += 1
+    assert 0 < refused < 500
