@@ -11,6 +11,7 @@ from typing import TypeVar, cast
 
 import msgspec
 
+from dynamo.core.lifetimes import Lifetime, lifetime_of
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import BadRequest
 
@@ -24,6 +25,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
     Attributes:
         n_val: use only this many of the key's replicas; ignored if above the bucket's own.
         rw: for the read and the write of a delete, if neither `r` nor `w` is given.
+        ttl_s: for writes; 0 if the value must not expire.
     """
 
     n_val: int | None = None
@@ -37,6 +39,8 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
     basic_quorum: bool | None = None
     notfound_ok: bool | None = None
     sloppy_quorum: bool | None = None
+    ttl_s: float | None = None
+    ttl_jitter: float | None = None
 
 
 NO_OPTIONS = RequestOptions()
@@ -104,6 +108,11 @@ class Properties:
         if self.last_write_wins or self.write_once:
             return Conflicts.LAST_WRITE_WINS
         return Conflicts.SIBLINGS if self.allow_mult else Conflicts.LATEST
+
+    @cached_property
+    def lifetime(self) -> Lifetime:
+        """How long values live unless their write says otherwise."""
+        return lifetime_of(self.everything)
 
     def read_quorum(self, asked: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
+from dynamo.core.lifetimes import lifetime_of
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -20,6 +21,7 @@ class BucketProperties:
 
         Raises:
             BadRequest: the changes are not valid.
+            LevelTooLow: they set a TTL at level 1.
             OutcomeUnknown: the change is not on this node's disk yet, but is in effect.
         """
         if len(bucket.bucket) > BUCKET_BYTES_MAX:
@@ -27,6 +29,9 @@ class BucketProperties:
                 f"a bucket has 1 to {BUCKET_BYTES_MAX} bytes, got {len(bucket.bucket)}"
             )
         fact = self._view.properties.changed(bucket, changes, self._view.me)
+        current = self._view.properties.of(bucket)
+        if current is not None and lifetime_of(changes).ttl_s not in (0, current.lifetime.ttl_s):
+            self._view.require_level(2, "expiry")
         await self._publisher.publish(fact)
 
     async def reset(self, bucket: Bucket) -> None:

@@ -24,6 +24,7 @@ from dynamo.core.buckets.bucket_types import TypeStatus, decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_name
 from dynamo.core.ids import Bucket, NodeId
+from dynamo.core.lifetimes import lifetime_of
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -95,6 +96,7 @@ class BucketTypes(Part):
         Raises:
             BadRequest: the type is not valid or is active, there are too many types, or another
                 node created it again meanwhile.
+            LevelTooLow: it has a TTL at level 1.
             NotReady: this node is activating the type.
             OutcomeUnknown: the type was created again, but another node may be activating the old
                 version; or the type is not on this node's disk yet.
@@ -102,6 +104,8 @@ class BucketTypes(Part):
         book = self._view.properties
         is_anew = book.is_created(name)
         fact = book.creation(name, {**self._type_defaults, **given}, self._view.me)
+        if lifetime_of(given).ttl_s:
+            self._view.require_level(2, "expiry")
         self._check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:

@@ -17,6 +17,7 @@ from dynamo.core.buckets.property_rules import (
     allowed_values,
     known_names,
 )
+from dynamo.core.lifetimes import TTL_S_MAX, TTL_S_MIN
 from dynamo.core.quorum import N_MAX
 from dynamo.http.openapi.parts import FLAG, TEXT, Json, named, of, record, table
 
@@ -35,6 +36,14 @@ def _count_or_word(lowest: int) -> Json:
     }
 
 
+TTL_S: Final[Json] = {
+    "anyOf": [
+        {"type": "number", "minimum": TTL_S_MIN, "maximum": TTL_S_MAX},
+        {"type": "number", "enum": [0]},
+    ]
+}
+TTL_JITTER: Final[Json] = {"type": "number", "minimum": 0, "exclusiveMaximum": 1}
+
 _SHOWN: Final[Mapping[str, Json]] = {
     **dict.fromkeys(BOOLEANS, FLAG),
     **dict.fromkeys(POSITIVES, _whole_number(1, COUNT_MAX)),
@@ -43,6 +52,8 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "n_val": _whole_number(1, N_MAX),
     "sync_on_write": {"type": "string", "enum": ["backend", "one", "all"]},
     "hll_precision": _whole_number(4, 16),
+    "ttl_s": TTL_S,
+    "ttl_jitter": TTL_JITTER,
 }
 _TAKEN: Final[Json] = {
     "anyOf": [
@@ -81,6 +92,8 @@ _USES: Final = {
     "small_vclock": "Kept and shown; contexts are not pruned here.",
     "stat_tracked": "Kept and shown, without effect here.",
     "sync_on_write": "Kept and shown; how writes reach the disk is a setting of the node.",
+    "ttl_jitter": "The share of `ttl_s` by which each value's time is drawn shorter or longer.",
+    "ttl_s": "How long values live whose write gives no `ttl_s`.",
     "w": "Replicas that must hold a write.",
     "write_once": "Whether keys are written once only; set when the bucket type is created.",
     "young_vclock": "Kept and shown; contexts are not pruned here.",
