@@ -1,4 +1,4 @@
-"""`python -m chaos`: what an engineer types."""
+"""`dynamo chaos`: what an engineer types."""
 
 import asyncio
 import random
@@ -76,9 +76,9 @@ def main() -> None:
 
     \b
     Begin with:
-      python -m chaos doctor
-      python -m chaos run half-split
-      python -m chaos run quick
+      dynamo chaos doctor
+      dynamo chaos run half-split
+      dynamo chaos run quick
     """  # noqa: D301 - the backslashes are click's
 
 

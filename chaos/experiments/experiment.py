@@ -54,7 +54,7 @@ class Experiment(ABC):
     @property
     def command(self) -> str:
         """What runs it, without seed and options."""
-        return f"python -m chaos run {self.name}"
+        return f"dynamo chaos run {self.name}"
 
     @abstractmethod
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

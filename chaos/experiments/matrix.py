@@ -115,7 +115,7 @@ class Matrix(Experiment):
     @property
     def command(self) -> str:
         chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
-        return f"python -m chaos matrix{chosen}"
+        return f"dynamo chaos matrix{chosen}"
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred(cuts))  # all of them would be three matrices

@@ -78,7 +78,7 @@ class Soak(Experiment):
 
     @property
     def command(self) -> str:
-        return f"python -m chaos soak --duration-s {self._duration_s:g}"
+        return f"dynamo chaos soak --duration-s {self._duration_s:g}"
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         ways = [CutKind(cut) for cut in cuts] or tuple(CutKind)

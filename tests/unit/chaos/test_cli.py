@@ -98,7 +98,7 @@ def test_an_experiment_is_run_by_its_name_or_its_number(asked: list[Batch]) -> N
 
 def test_what_is_as_usual_needs_not_be_typed_again(asked: list[Batch]) -> None:
     typed("run", "half-split", "--seed", "3")
-    assert [order.command for order in orders(asked)] == ["python -m chaos run half-split --seed 3"]
+    assert [order.command for order in orders(asked)] == ["dynamo chaos run half-split --seed 3"]
 
 
 def test_links_are_cut_in_all_ways_unless_some_are_chosen(asked: list[Batch]) -> None:
@@ -111,7 +111,7 @@ def test_a_way_to_cut_that_is_asked_for_twice_is_tried_once(asked: list[Batch]) 
     typed("run", "half-split", "--seed", "3", "--cut", "stall", "--cut", "stall")
     [order] = orders(asked)
     assert order.cuts == ("stall",)
-    assert order.command == "python -m chaos run half-split --seed 3 --cut stall"
+    assert order.command == "dynamo chaos run half-split --seed 3 --cut stall"
 
 
 def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[Batch]) -> None:

@@ -167,8 +167,8 @@ def test_the_kind_of_cut_is_the_one_that_is_asked_for() -> None:
 def test_the_matrix_may_be_of_some_faults_beside_none() -> None:
     matrix = Matrix(("kill", "split"))
     assert [trial.name for trial in matrix.trials(("drop",), 1)] == ["calm", "split", "kill"]
-    assert matrix.command == "python -m chaos matrix --fault split --fault kill"
-    assert Matrix(tuple(HARDSHIPS)).command == Matrix().command == "python -m chaos matrix"
+    assert matrix.command == "dynamo chaos matrix --fault split --fault kill"
+    assert Matrix(tuple(HARDSHIPS)).command == Matrix().command == "dynamo chaos matrix"
 
 
 def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:

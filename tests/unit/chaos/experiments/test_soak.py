@@ -67,7 +67,7 @@ def test_what_happened_is_said_with_its_numbers() -> None:
 )
 def test_a_soak_is_repeated_as_it_was_typed(duration_s: float, rounds: int) -> None:
     soak = Soak(duration_s)
-    assert soak.command == f"python -m chaos soak --duration-s {duration_s:g}"
+    assert soak.command == f"dynamo chaos soak --duration-s {duration_s:g}"
     assert len(soak.trials((), 1)) == rounds
 
 

@@ -1,0 +1,12 @@
+"""`dynamo chaos`: the lab, for installations that offer only the command `dynamo`."""
+
+import click
+
+
+@click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def chaos(arguments: tuple[str, ...]) -> None:
+    """Break a test cluster on this machine, and check its promises."""
+    from chaos.__main__ import run
+
+    run(arguments, prog_name="dynamo chaos")
