@@ -2,9 +2,14 @@
 
 import ipaddress
 from collections.abc import Iterator
+from typing import Final, cast
 
-from dynamo.config import STATE_BYTES_MAX, ClusterConfig, NodeConfig
+from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS, coerced
+from dynamo.errors import BadRequest
+
+_QUORUMS: Final = ("r", "w", "rw", "pr", "pw", "dw", "node_confirms")
 
 
 def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
@@ -15,17 +20,29 @@ def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
             f" {cluster.stragglers_s_max:g} is used, since no message may be older than [cluster]"
             " stragglers_s_max; lower the first, or raise the second on all nodes"
         )
-    if node.object_bytes_max > STATE_BYTES_MAX:
-        yield (
-            f"[node] object_bytes_max is {node.object_bytes_max}, but nodes cannot send each other"
-            f" objects above {STATE_BYTES_MAX} bytes; lower it, and split larger values"
-        )
     if "~" in node.data_dir.parts:
         yield (
             f"[node] data_dir is {node.data_dir}, in a directory that is named ~;"
             " write the full path for the home directory"
         )
+    if any("*" in name for name in node.http_names):
+        yield "[node] http_names has a *, which matches no host; list each name in full"
     yield from _about_addresses(node)
+    yield from _about_quorums(cluster)
+
+
+def _about_quorums(cluster: ClusterConfig) -> Iterator[str]:
+    tables = {"bucket_defaults": cluster.bucket_defaults, "type_defaults": cluster.type_defaults}
+    tables |= {f"bucket_types.{name}": given for name, given in cluster.types.items()}
+    for title, given in tables.items():
+        properties = {**DEFAULTS, **coerced(given)[0]}
+        n_val = cast("int", properties["n_val"])
+        for name in _QUORUMS:
+            if isinstance(count := properties[name], int) and count > n_val:
+                yield (
+                    f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
+                    f" use this default are refused; lower {name}, or raise n_val"
+                )
 
 
 def _about_addresses(node: NodeConfig) -> Iterator[str]:
@@ -64,7 +81,10 @@ def _is_loopback(host: str) -> bool:
 
 def about_size(nodes: int, defaults: Properties) -> Iterator[str]:
     """A sentence if a cluster has too few nodes for a write with the default properties."""
-    quorum = defaults.write_quorum()
+    try:
+        quorum = defaults.write_quorum()
+    except BadRequest:  # it is above n_val, and no number of nodes helps
+        return
     if nodes < (needed := max(quorum.needed, quorum.pw)):
         yield (
             f"writes fail until more nodes join: they need {needed} nodes (n_val is {quorum.n}),"

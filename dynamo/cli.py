@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar, cast
 import click
 from click.core import ParameterSource
 
-from dynamo.bench.options import FiniteRange, quorum_text
+from dynamo.bench.options import NODES_VARIABLE, FiniteRange, blames_variable, quorum_text
 from dynamo.bench.options import asks_nodes as _asks_nodes
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.errors import DynamoError
@@ -42,6 +42,7 @@ _OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EPIPE, 
 _DECLARED_IN = {
     "bench": "dynamo.bench.command:bench",
     "bucket-type": "dynamo.commands.bucket_type:bucket_type",
+    "chaos": "dynamo.commands.chaos:chaos",
     "cluster": "dynamo.commands.cluster:cluster",
     "config": "dynamo.commands.samples:config",
     "remove": "dynamo.commands.remove:remove",
@@ -65,6 +66,8 @@ class Commands(click.Group):
             return super().invoke(ctx)
         except DynamoError as error:
             said = [str(error), *getattr(error, "__notes__", ())]
+            if blames_variable(ctx, said[0]):
+                said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
             raise click.ClickException("\n".join(said)) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from dynamo import advice
+from dynamo import advice, limits
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.errors import DynamoError
 from dynamo.http.server.server import HttpServer
@@ -68,7 +68,8 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
     """
     open_missing()
     settings = load(path)
-    # Checked first, so that a node that cannot listen leaves no data directory behind.
+    # Checked first, so that a node that cannot start leaves no data directory behind.
+    limits.require_enough(settings.node)
     http_port(settings.node).require_free()
     rpc_port(settings.node).require_free()
     directory = DataDirectory(
@@ -83,8 +84,7 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
         _handle_signals()
         gc.freeze()  # all objects up to here live as long as the process
         gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
-        for sentence in advice.about_settings(settings.cluster, settings.node):
-            log.warning(sentence)
+        _warn_of_settings(settings)
         _warn_of_network(directory.engine_path)
         require_whole(directory.engine_path)  # may take minutes; a signal ends it at once
         with (
@@ -110,6 +110,12 @@ def _handle_signals() -> None:
     for number in IGNORED_SIGNALS:
         signal.signal(number, ignore)
         signal.siginterrupt(number, False)
+
+
+def _warn_of_settings(settings: Settings) -> None:
+    doubts = advice.about_settings(settings.cluster, settings.node)
+    for sentence in (*doubts, *limits.warnings(settings.node)):
+        log.warning(sentence)
 
 
 def _warn_of_network(store: Path) -> None:

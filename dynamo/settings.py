@@ -236,9 +236,13 @@ def _check_properties(
 
 def _nearest(name: str) -> str:
     """The known setting or table most similar to a mistyped one, as a phrase for the error."""
+    if name in known_names() and name not in _names(ClusterConfig):
+        return "a bucket property belongs in [cluster.bucket_defaults] or in a bucket type"
     known = {title: f"the nearest known is the table [{title}]" for title in _TABLES}
     for title, cls in _TABLES.items():
         known |= {n: f"the nearest known is {n} in [{title}]" for n in _names(cls)}
+        if name in _names(cls):
+            return f"it is in the wrong table: write {name} in [{title}]"
     (nearest,) = difflib.get_close_matches(name, known, n=1, cutoff=0.0)
     return known[nearest]
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import cast
 
 import click
+from click.core import ParameterSource
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
@@ -50,7 +51,19 @@ def node_list(given: Sequence[str]) -> list[str]:
 
 
 def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str]) -> list[str]:
-    return node_list(given)
+    if ctx.get_parameter_source("urls") is not ParameterSource.ENVIRONMENT:
+        return node_list(given)
+    try:
+        urls = ctx.meta[NODES_VARIABLE] = node_list(given)
+    except click.BadParameter as error:
+        error.param_hint = NODES_VARIABLE
+        raise
+    return urls
+
+
+def blames_variable(ctx: click.Context, message: str) -> bool:
+    """Whether an error is about a URL from the environment, which users may have forgotten."""
+    return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
 
 
 asks_nodes = click.option(

@@ -4,8 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.advice import about_settings
+from dynamo.advice import about_settings, about_size
 from dynamo.config import with_safe_timeout
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.settings import load
 
 SAMPLES = Path(__file__).parents[2] / "config"
@@ -23,7 +25,9 @@ def loaded(tmp_path, text):
     [
         ("replica_timeout_s = 20.0", "stragglers_s_max"),
         ("[cluster]\nstragglers_s_max = 1.0", "replica_timeout_s"),
-        ("object_bytes_max = 65_000_000", "object_bytes_max"),
+        ("[cluster]\nbucket_defaults = { w = 4 }", "bucket_defaults] w"),
+        ("[cluster.bucket_types.t]\nn_val = 1\npr = 2", "bucket_types.t] pr"),
+        ('http_names = ["*.test"]', "http_names"),
         ('data_dir = "~/data"', "data_dir"),
         ('advertise_host = "10.0.0.1"', "rpc_host"),
         ('seeds = ["n2@db-2.test:9098"]', "rpc_host"),
@@ -54,3 +58,12 @@ def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s,
     assert settings.cluster.fingerprint() == (
         f"partitions=256 hash=mmh3_x64_128 format=2 stragglers_s_max={stragglers}"
     )
+
+
+@pytest.mark.parametrize(
+    ("nodes", "given", "warnings"),
+    [(1, {}, 1), (2, {}, 0), (1, {"n_val": 1}, 0), (2, {"pw": "all"}, 1), (1, {"w": 4}, 0)],
+)
+def test_a_cluster_that_is_too_small_for_a_write_gets_a_warning(nodes, given, warnings):
+    defaults = Properties.of({**DEFAULTS, **given}, rw_is_set=False)
+    assert len(list(about_size(nodes, defaults))) == warnings

@@ -254,7 +254,7 @@ def test_serving_a_node_loads_neither_tables_nor_the_client() -> None:
     program = "import dynamo.cli, dynamo.serve, sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "dynamo.node.node" in done.stdout.split()
-    needless = {"rich", "dynamo.client.client", "dynamo.bench.command", "hypothesis"}
+    needless = {"rich", "dynamo.client.client", "dynamo.bench.command", "hypothesis", "chaos"}
     assert needless & set(done.stdout.split()) == set()
 
 
@@ -267,3 +267,16 @@ def test_waiting_for_hints_explains_itself_with_an_example() -> None:
     shown = run("hints", "wait", "--help")
     assert shown.exit_code == 0
     assert "    dynamo hints wait\n" in shown.output
+
+
+def test_chaos_passes_its_arguments_and_its_exit_status_on() -> None:
+    shown = run("chaos", "run", "--help")
+    assert (shown.exit_code, shown.output.split()[:4]) == (0, ["Usage:", "dynamo", "chaos", "run"])
+    assert run("chaos", "run", "no-such-experiment").exit_code == 2
+
+
+@pytest.mark.parametrize("url", ["ftp://127.0.0.1", "127.0.0.1:99999", ","])
+def test_a_wrong_url_in_the_environment_is_traced_to_its_variable(url: str) -> None:
+    done = CliRunner().invoke(main, ["get", "b", "k"], env={"DYNAMO_NODES": url})
+    assert done.exit_code != 0
+    assert "DYNAMO_NODES" in done.stderr

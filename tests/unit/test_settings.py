@@ -218,6 +218,11 @@ def test_what_is_missing_is_named(file, text, name) -> None:
     [
         (MINIMAL + "htpp_port = 1", "htpp_port", "http_port in [node]"),
         (MINIMAL + "partitions = 8", "partitions", "partitions in [cluster]"),
+        (
+            MINIMAL + "[cluster]\nn_val = 1",
+            "n_val",
+            "[cluster.bucket_defaults] or in a bucket type",
+        ),
         ("[nodes]\nx = 1", "nodes", "[node]"),
         ('node_id = "n1"', "node_id", "node_id in [node]"),
     ],

@@ -1,0 +1,73 @@
+"""Checks the limits that the system sets for a node's process, before they cause obscure errors."""
+
+import resource
+import threading
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.config import NodeConfig
+from dynamo.errors import StartupError
+from dynamo.open_files import FILES_WANTED, raise_limit
+
+FILES_MIN: Final = 32
+"""A node without peers and clients has about 20 files open."""
+
+THREADS_MIN: Final = 12
+"""For the disk, the output, compression, and the event loop's own look-ups."""
+
+
+def require_enough(config: NodeConfig) -> None:
+    """Check that a node can run within the limits of this process.
+
+    Raises:
+        StartupError: it cannot; the text names the limit and how to raise it.
+    """
+    if (files := raise_limit(FILES_WANTED)) < FILES_MIN:
+        raise StartupError(
+            f"the process may open only {files} files; allow {FILES_WANTED}"
+            " (ulimit -n, LimitNOFILE in systemd)"
+        )
+    if (space_bytes := _below(resource.RLIMIT_AS, config.map_bytes_max + 1)) is not None:
+        raise StartupError(
+            f"the process may use only {space_bytes} bytes of address space, and the store maps"
+            f" [node] map_bytes_max ({config.map_bytes_max}) into it; lower that setting, or lift"
+            " the limit (ulimit -v, LimitAS in systemd)"
+        )
+    if not _can_start(THREADS_MIN):
+        raise StartupError(
+            f"the process cannot start {THREADS_MIN} threads; allow more (ulimit -u, TasksMax in"
+            " systemd, --pids-limit in Docker), or more memory for their stacks (ulimit -v, -d)"
+        )
+
+
+def warnings(config: NodeConfig) -> Iterator[str]:
+    """A sentence for each limit that a node may reach later."""
+    if (file_bytes := _below(resource.RLIMIT_FSIZE, config.map_bytes_max)) is not None:
+        yield (
+            f"the process may write files of only {file_bytes} bytes, so the store is full before"
+            " it reaches [node] map_bytes_max; lift the limit (ulimit -f, LimitFSIZE in systemd)"
+        )
+
+
+def _below(kind: int, wanted: int) -> int | None:
+    """The limit of this kind, if it is less than wanted."""
+    soft, _ = resource.getrlimit(kind)
+    return soft if soft != resource.RLIM_INFINITY and soft < wanted else None
+
+
+def _can_start(count: int) -> bool:
+    """Tries it, since the limit may be that of a user or a container, shared with others."""
+    done = threading.Event()
+    started = []
+    try:
+        for _ in range(count):
+            thread = threading.Thread(target=done.wait)
+            thread.start()
+            started.append(thread)
+    except RuntimeError:
+        return False
+    finally:
+        done.set()
+        for thread in started:
+            thread.join()
+    return True
