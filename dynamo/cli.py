@@ -7,45 +7,43 @@ memory, and it needs neither terminal tables nor an HTTP client.
 import asyncio
 import errno
 import gc
-import mimetypes
 import os
 import pkgutil
 import sys
-from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 from click.core import ParameterSource
 
-from dynamo.bench.options import NODES_VARIABLE, FiniteRange, blames_variable, quorum_text
+from dynamo.bench.options import NODES_VARIABLE, FiniteRange, blames_variable
 from dynamo.bench.options import asks_nodes as _asks_nodes
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from dynamo.client.paths import Quorum
-    from dynamo.commands.ask import Target
-
 DATA_DIR_DEFAULT = Path("dynamo-data")
 """In the working directory and not hidden, so that users see the data and can delete it."""
-
-TIMEOUT_S_DEFAULT = 10.0
-
-_F = TypeVar("_F", bound=Callable[..., object])
 
 _OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EPIPE, errno.EBADF})
 
 _DECLARED_IN = {
     "bench": "dynamo.bench.command:bench",
+    "bucket": "dynamo.commands.buckets:bucket",
     "bucket-type": "dynamo.commands.bucket_type:bucket_type",
+    "buckets": "dynamo.commands.buckets:buckets",
     "chaos": "dynamo.commands.chaos:chaos",
     "cluster": "dynamo.commands.cluster:cluster",
     "config": "dynamo.commands.samples:config",
+    "delete": "dynamo.commands.key_commands:delete",
+    "get": "dynamo.commands.key_commands:get",
+    "keys": "dynamo.commands.buckets:keys",
+    "locate": "dynamo.commands.key_commands:locate",
+    "put": "dynamo.commands.key_commands:put",
     "remove": "dynamo.commands.remove:remove",
+    "touch": "dynamo.commands.key_commands:touch",
 }
 """Commands that are declared beside their code. Each module is imported when its command runs."""
 
@@ -259,66 +257,7 @@ def detach(data_dir: Path) -> None:
 # -- using a cluster -----------------------------------------------------------------------------
 
 
-def _quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> "Quorum | None":
-    text = quorum_text(ctx, param, given)
-    return cast("Quorum | None", int(text) if text is not None and text.isdecimal() else text)
-
-
 _as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-_context = click.option(
-    "--context",
-    metavar="TOKEN",
-    help="Context from `dynamo get`; replaces exactly what that showed.",
-)
-_w = click.option(
-    "-w",
-    callback=_quorum,
-    metavar="QUORUM",
-    help="Number of replicas that must have stored it on disk; default: the bucket's.",
-)
-
-
-_r = click.option(
-    "-r",
-    callback=_quorum,
-    metavar="QUORUM",
-    help="Number of replicas that must answer; default: the bucket's.",
-)
-
-
-_trace = click.option(
-    "--trace",
-    is_flag=True,
-    help="Wait for all replicas, and print what each did to standard error.",
-)
-
-
-def _trace_console(trace: bool) -> "Console | None":
-    return _console(stderr=True) if trace else None
-
-
-def _asks_for_key(command: _F) -> _F:
-    for option in (
-        click.argument("key"),
-        click.argument("bucket"),
-        click.option(
-            "--timeout-s",
-            type=FiniteRange(min=0.001),
-            default=TIMEOUT_S_DEFAULT,
-            show_default=True,
-            help="Seconds for the whole command.",
-        ),
-        click.option(
-            "--type",
-            "bucket_type",
-            default=DEFAULT_BUCKET_TYPE.decode(),
-            show_default=True,
-            help="The bucket's type.",
-        ),
-        _asks_nodes,
-    ):
-        command = option(command)
-    return command
 
 
 @main.command(epilog=_examples("dynamo status", "dynamo status --node http://10.0.0.1:8098 --json"))
@@ -409,150 +348,6 @@ def tombstones(urls: list[str], as_json: bool) -> None:
     from dynamo.commands.operate import tombstones as ask
 
     raise SystemExit(asyncio.run(ask(urls, _console(), as_json=as_json)))
-
-
-@main.command(epilog=_examples("dynamo locate fruit apple"))
-@_asks_for_key
-@_as_json
-def locate(
-    urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str, as_json: bool
-) -> None:
-    """Show which nodes hold a key.
-
-    Lists the primaries of KEY in BUCKET, then the nodes that can stand in for them.
-    """
-    from dynamo.commands.ask import locate as ask
-
-    target = _target(urls, bucket_type, timeout_s, bucket, key)
-    raise SystemExit(asyncio.run(ask(target, _console(), as_json=as_json)))
-
-
-@main.command(
-    epilog=_examples("dynamo get fruit apple", "dynamo get --type carts -r all carts alice --json")
-)
-@_asks_for_key
-@_r
-@_trace
-@_as_json
-def get(
-    urls: list[str],
-    bucket_type: str,
-    timeout_s: float,
-    bucket: str,
-    key: str,
-    r: "Quorum | None",
-    trace: bool,
-    as_json: bool,
-) -> None:
-    """Print the value of a key.
-
-    Prints the value of KEY in BUCKET unchanged.
-
-    If concurrent writes left siblings, prints all of them and the context that a write needs to
-    replace them; the exit status is 3. If there is no value, it is 4.
-    """
-    from dynamo.commands.ask import get as ask
-
-    target = _target(urls, bucket_type, timeout_s, bucket, key)
-    console = _trace_console(trace)
-    raise SystemExit(asyncio.run(ask(target, r=r, as_json=as_json, trace=console)))
-
-
-@main.command(
-    epilog=_examples(
-        "dynamo put fruit apple red",
-        "dynamo put pictures apple --file apple.png",
-        "echo red | dynamo put fruit apple -",
-    )
-)
-@_asks_for_key
-@click.argument("value", required=False)
-@click.option("--file", type=click.File("rb"), help="Store the content of this file.")
-@click.option(
-    "--content-type",
-    metavar="TYPE",
-    help="Default: by the file's name, text/plain for VALUE, else application/octet-stream.",
-)
-@_context
-@_w
-@_trace
-def put(
-    urls: list[str],
-    bucket_type: str,
-    timeout_s: float,
-    bucket: str,
-    key: str,
-    value: str | None,
-    file: BinaryIO | None,
-    content_type: str | None,
-    context: str | None,
-    w: "Quorum | None",
-    trace: bool,
-) -> None:
-    """Store a value under a key.
-
-    Stores VALUE, standard input (`-`), or a file under KEY in BUCKET.
-
-    Without a context, the write is concurrent with existing values. In a bucket that keeps
-    siblings, it becomes another sibling.
-    """
-    from dynamo.commands.ask import put as ask
-
-    if (value is None) == (file is None):
-        raise click.UsageError("give either VALUE (`-` for standard input) or --file")
-    if file is not None:
-        guessed = mimetypes.guess_type(file.name)[0]
-        body = file.read()
-    elif value == "-":
-        guessed = None
-        body = sys.stdin.buffer.read()
-    else:
-        assert value is not None
-        guessed = "text/plain; charset=utf-8"
-        body = value.encode("utf-8", "surrogateescape")
-    target = _target(urls, bucket_type, timeout_s, bucket, key)
-    kind = content_type or guessed or "application/octet-stream"
-    console = _trace_console(trace)
-    raise SystemExit(
-        asyncio.run(ask(target, body, content_type=kind, context=context, w=w, trace=console))
-    )
-
-
-@main.command(epilog=_examples("dynamo delete fruit apple"))
-@_asks_for_key
-@_context
-@_r
-@_w
-@_trace
-def delete(
-    urls: list[str],
-    bucket_type: str,
-    timeout_s: float,
-    bucket: str,
-    key: str,
-    context: str | None,
-    r: "Quorum | None",
-    w: "Quorum | None",
-    trace: bool,
-) -> None:
-    """Delete a key.
-
-    Deletes KEY in BUCKET. With a context, deletes only the values that the context covers. Without
-    one, the key is read first, from -r replicas; the deletion is written to -w replicas.
-
-    The exit status is 4 if there was no value.
-    """
-    from dynamo.commands.ask import delete as ask
-
-    target = _target(urls, bucket_type, timeout_s, bucket, key)
-    console = _trace_console(trace)
-    raise SystemExit(asyncio.run(ask(target, context=context, r=r, w=w, trace=console)))
-
-
-def _target(urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str) -> "Target":
-    from dynamo.commands.ask import Target
-
-    return Target(urls=urls, bucket_type=bucket_type, bucket=bucket, key=key, timeout_s=timeout_s)
 
 
 def _console(*, stderr: bool = False, fitted: bool = False) -> "Console":

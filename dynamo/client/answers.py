@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from dynamo.client.codecs import NO_CODEC, Codec, T
-from dynamo.client.errors import BadAnswer, ClientError, Refused, Unavailable
+from dynamo.client.errors import BadAnswer, ClientError, Refused, Unavailable, Unsupported
 from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_ttl_s, read_value
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
@@ -101,6 +101,17 @@ def was_there(answer: Answer) -> bool:
         return False
     expect(answer, 204, read=False)
     return True
+
+
+def require_route(answer: Answer, feature: str) -> Answer:
+    """The answer, unless it is the page that a node sends for a path that it does not know.
+
+    Raises:
+        Unsupported: it is.
+    """
+    if answer.status == 404 and answer.headers.get("content-type") == "text/html":
+        raise Unsupported(f"{feature} cannot be used", definite=True)
+    return answer
 
 
 def is_served(answer: Answer) -> bool:

@@ -23,8 +23,6 @@ OnReceipt = Callable[[Receipt], None]
 LISTING_S = 300.0
 """The default timeout of a listing, which reads every key of the bucket or of the type."""
 
-_OLD_NODE = "the node that answered runs an older release; finish the upgrade of the cluster"
-
 
 @dataclass(slots=True)
 class Shared:
@@ -87,10 +85,10 @@ class BucketRequests:
         answer = await self._traced(request, options.get("timeout_s"))
         if session is not None and is_served(answer):
             if SESSION not in answer.headers:
-                raise Unsupported(f"the session was ignored: {_OLD_NODE}", definite=request.is_read)
+                raise Unsupported("the session was ignored", definite=request.is_read)
             session.advance(sent, answer.headers[SESSION])
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
-            raise Unsupported(f"the value is stored, but does not expire: {_OLD_NODE}")
+            raise Unsupported("the value is stored, but does not expire")
         return answer
 
     async def _traced(self, request: Request, timeout_s: float | None) -> Answer:

@@ -5,7 +5,16 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Generic, Unpack
 
-from dynamo.client.answers import Answer, Json, JsonObject, expect, found, json_object, was_there
+from dynamo.client.answers import (
+    Answer,
+    Json,
+    JsonObject,
+    expect,
+    found,
+    json_object,
+    require_route,
+    was_there,
+)
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.codecs import Codec, T, decoded, encoded
@@ -126,7 +135,8 @@ class BucketClient(Generic[T]):
         """
         place = self._requests.key(key)
         request = Request(method="POST", path=f"{key_path(place)}/touch", is_idempotent=True)
-        return was_there(await self._requests.ask(place, request, options, UpdateOptions))
+        answer = await self._requests.ask(place, request, options, UpdateOptions)
+        return was_there(require_route(answer, "touch"))
 
     async def update(
         self,

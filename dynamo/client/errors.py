@@ -4,7 +4,7 @@
     |-- ClientError
     |   |-- Conflict          unresolved siblings: see `.siblings` (definite)
     |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
-    |   |-- Unsupported       a node of an older release ignored the expiry or the session
+    |   |-- Unsupported       a node of an older release lacks expiry, sessions or data types
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
     |   |-- Unavailable       the server could not do it: `status`, `acks`
@@ -68,10 +68,10 @@ class Undecodable(ClientError):
 
 
 class Unsupported(ClientError):
-    """A node of an older release did the request, but ignored a part of it."""
+    """A node of an older release does not know the request, or ignored a part of it."""
 
     def __init__(self, text: str, *, definite: bool = False) -> None:
-        super().__init__(text)
+        super().__init__(f"{text}: the node runs an older release; finish the cluster's upgrade")
         self.definite = definite
 
 

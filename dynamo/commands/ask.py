@@ -1,10 +1,11 @@
-"""`dynamo locate`, `get`, `put` and `delete`: requests for one key.
+"""`dynamo locate`, `get`, `put`, `touch` and `delete`: requests for one key.
 
 They use `dynamo.client`, like any application. Siblings and a missing key have exit statuses of
 their own, so that scripts notice them.
 """
 
 import base64
+import json
 import shlex
 import sys
 from collections.abc import Sequence
@@ -17,6 +18,7 @@ from rich.console import Console
 from dynamo.client.answers import Json
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Holder, Located, checked
 from dynamo.client.values import Context, Found
@@ -86,7 +88,7 @@ async def get(
     async with target.client() as client:
         found = await target.bucket_of(client, trace).get(target.key, r=r)
     if as_json:
-        siblings: list[Json] = [_value_json(value) for value in found.siblings]
+        siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
         context = None if found.context is None else str(found.context)
         shown: dict[str, Json] = {"context": context, "siblings": siblings}
         print_json(shown | {"reached_primary": found.reached_primary})
@@ -96,10 +98,12 @@ async def get(
         # Only a terminal gets an additional newline; a pipe gets exactly the stored bytes.
         body = found.values[0].body
         click.echo(body, nl=sys.stdout.isatty() and not body.endswith(b"\n"))
+        if found.ttl_s is not None:
+            click.echo(expiry_text(found.ttl_s), err=True)
     else:
         _print_siblings(target, found)
     if not found.reached_primary:
-        what = "there may be a newer value" if found.values else "the key may exist all the same"
+        what = "there may be a newer value" if found.values else "the key may exist anyway"
         click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
     if not found.values:
         return Exit.NOT_FOUND
@@ -110,6 +114,8 @@ def _print_siblings(target: Target, found: Found) -> None:
     count = len(found.siblings)
     for number, value in enumerate(found.siblings, start=1):
         what = "deleted" if value.deleted else f"{value.content_type}, {len(value.body)} bytes"
+        if (ttl_s := found.ttls_s[number - 1]) is not None and not value.deleted:
+            what += f", {expiry_text(ttl_s)}"
         click.echo(f"--- sibling {number} of {count}: {what}")
         if not value.deleted:
             click.echo(value.body, nl=not value.body.endswith(b"\n"))
@@ -118,9 +124,28 @@ def _print_siblings(target: Target, found: Found) -> None:
     click.echo(shlex.join(["dynamo", "put", "--context", str(found.context), *key, "VALUE"]))
 
 
-def _value_json(value: Value) -> Json:
+def expiry_text(ttl_s: float) -> str:
+    """The time left, in its two largest units."""
+    minutes, seconds = divmod(int(ttl_s), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"expires in {days} d {hours} h"
+    if hours:
+        return f"expires in {hours} h {minutes} min"
+    return f"expires in {minutes} min {seconds} s" if minutes else f"expires in {ttl_s:.1f} s"
+
+
+def one_line(text: str) -> str:
+    """A user's text as one line that cannot control a terminal: as it is, or as a JSON string."""
+    return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
+
+
+def _value_json(value: Value, ttl_s: float | None) -> Json:
     shown: dict[str, Json] = {"content_type": value.content_type, "deleted": value.deleted}
     shown["meta"] = dict(value.meta)
+    if ttl_s is not None:
+        shown["ttl_s"] = ttl_s
     try:
         shown["body"] = value.body.decode()
     except UnicodeDecodeError:
@@ -135,6 +160,8 @@ async def put(
     content_type: str,
     context: str | None,
     w: Quorum | None,
+    ttl_s: float | None = None,
+    ttl_jitter: float | None = None,
     trace: Console | None = None,
 ) -> Exit:
     """Store `body`, and print the receipt to `trace`.
@@ -145,10 +172,28 @@ async def put(
     seen = None if context is None else Context.parse(context)
     async with target.client() as client:
         bucket = target.bucket_of(client, trace)
-        # All acknowledgements are durable. Without `dw`, the bucket's own could ask for more than
-        # `w`.
-        await bucket.put(target.key, body, content_type=content_type, context=seen, w=w, dw=w)
+        options = write_options(w, ttl_s, ttl_jitter)
+        await bucket.put(target.key, body, content_type=content_type, context=seen, **options)
     return Exit.DONE
+
+
+def write_options(w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None) -> PutOptions:
+    """The client's options for those of a command."""
+    # All acknowledgements are durable. Without `dw`, the bucket's own could ask for more than `w`.
+    return PutOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)
+
+
+async def touch(
+    target: Target, *, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
+) -> Exit:
+    """Change when the key expires.
+
+    Raises:
+        DynamoError: the touch failed, or its outcome is unknown.
+    """
+    async with target.client() as client:
+        options = write_options(w, ttl_s, ttl_jitter)
+        return _exit_for(was_there=await target.bucket_of(client).touch(target.key, **options))
 
 
 async def delete(
@@ -168,6 +213,10 @@ async def delete(
     async with target.client() as client:
         bucket = target.bucket_of(client, trace)
         was_there = await bucket.delete(target.key, context=seen, r=r, w=w, dw=w)
+    return _exit_for(was_there=was_there)
+
+
+def _exit_for(*, was_there: bool) -> Exit:
     if not was_there:
         click.echo("not found", err=True)
         return Exit.NOT_FOUND

@@ -4,7 +4,6 @@ One node creates a type and gossip spreads it. It can be activated when all node
 """
 
 import asyncio
-import json
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 
@@ -15,12 +14,17 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import checked
+from dynamo.commands import key_options as options
+from dynamo.commands.key_options import examples
 from dynamo.commands.printing import Exit, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
     check_names,
     explain_refusal,
     parse_properties,
+    print_properties,
+    reason_of,
+    text_of,
 )
 from dynamo.errors import BadRequest
 
@@ -70,11 +74,6 @@ def _type_name(ctx: click.Context, param: click.Parameter, name: str) -> str:
 
 
 _name = click.argument("name", metavar="TYPE", callback=_type_name)
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-
-
-def _example(line: str) -> str:
-    return f"\b\nExample:\n  {line}"
 
 
 @click.group(
@@ -92,7 +91,7 @@ def bucket_type() -> None:
     """
 
 
-@bucket_type.command(epilog=_example("dynamo bucket-type create sessions '{\"n_val\":2}'"))
+@bucket_type.command(epilog=examples("dynamo bucket-type create sessions '{\"n_val\":2}'"))
 @asks_nodes
 @allows_unknown
 @_name
@@ -108,7 +107,7 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     _run(_create(urls, name, properties))
 
 
-@bucket_type.command(epilog=_example("dynamo bucket-type activate sessions"))
+@bucket_type.command(epilog=examples("dynamo bucket-type activate sessions"))
 @asks_nodes
 @_name
 def activate(urls: list[str], name: str) -> None:
@@ -120,7 +119,7 @@ def activate(urls: list[str], name: str) -> None:
     _run(_activate(urls, name))
 
 
-@bucket_type.command(epilog=_example("dynamo bucket-type update sessions '{\"r\":1}'"))
+@bucket_type.command(epilog=examples("dynamo bucket-type update sessions '{\"r\":1}'"))
 @asks_nodes
 @allows_unknown
 @_name
@@ -136,9 +135,9 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     _run(_update(urls, name, properties))
 
 
-@bucket_type.command(epilog=_example("dynamo bucket-type status sessions"))
+@bucket_type.command(epilog=examples("dynamo bucket-type status sessions"))
 @asks_nodes
-@_as_json
+@options.as_json
 @_name
 def status(urls: list[str], as_json: bool, name: str) -> None:
     """Show whether a type is active, and its properties.
@@ -148,9 +147,9 @@ def status(urls: list[str], as_json: bool, name: str) -> None:
     _run(_status(urls, name, as_json=as_json))
 
 
-@bucket_type.command(name="list", epilog=_example("dynamo bucket-type list"))
+@bucket_type.command(name="list", epilog=examples("dynamo bucket-type list"))
 @asks_nodes
-@_as_json
+@options.as_json
 def list_types(urls: list[str], as_json: bool) -> None:
     """List all types and whether they are active."""
     _run(_list(urls, as_json=as_json))
@@ -165,11 +164,7 @@ async def _without_status(work: Coroutine[object, object, Exit]) -> Exit:
     try:
         return await work
     except Refused as refused:
-        raise BadRequest(explain_refusal(_text(refused))) from refused
-
-
-def _text(refused: Refused) -> str:
-    return str(refused).removeprefix(f"{refused.status}: ")
+        raise BadRequest(explain_refusal(text_of(refused))) from refused
 
 
 # -- requests ------------------------------------------------------------------------------------
@@ -194,25 +189,9 @@ async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
-            raise BadRequest(f"{name} is not updated: {_reason(refused)}") from refused
+            raise BadRequest(f"{name} is not updated: {reason_of(refused)}") from refused
     click.echo(f"{name} updated")
     return Exit.DONE
-
-
-def _reason(refused: Refused) -> str:
-    """The reason in a refusal, which Riak sends as a JSON word or as reasons by property."""
-    text = _text(refused)
-    try:
-        said = json.loads(text)
-    except ValueError:
-        return text
-    if isinstance(said, dict):
-        return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in said.items()))
-    words = {
-        "not_active": "it is not active; create and activate it first",
-        "no_default_update": "the default type is in the settings, as bucket_defaults",
-    }
-    return words.get(said, text) if isinstance(said, str) else text
 
 
 async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
@@ -230,8 +209,7 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
     else:
         click.echo(_describe(seen))
         click.echo()
-        for prop, value in sorted(seen.props.items()):
-            click.echo(f"{prop}: {json.dumps(value)}")
+        print_properties(seen.props)
     return Exit.DONE if seen.active or (seen.created and not seen.unaware) else Exit.UNSETTLED
 
 

@@ -6,11 +6,13 @@ near miss of a known name is usually a typing error, so it needs `--allow-unknow
 
 import json
 import re
+from collections.abc import Mapping
 from pathlib import Path
 
 import click
 
 from dynamo.client.answers import JsonObject
+from dynamo.client.errors import Refused
 from dynamo.client.mistakes import unknown_properties
 from dynamo.core.buckets.property_rules import allowed_values
 
@@ -69,6 +71,33 @@ def check_names(properties: JsonObject) -> None:
             )
     for name in unknown:
         click.echo(f"Warning: the property {json.dumps(name)} has no effect here", err=True)
+
+
+def print_properties(properties: Mapping[str, object]) -> None:
+    """Print properties by name, one to a line."""
+    for name, value in sorted(properties.items()):
+        click.echo(f"{name}: {json.dumps(value)}")
+
+
+def text_of(refused: Refused) -> str:
+    """The server's text, without the HTTP status."""
+    return str(refused).removeprefix(f"{refused.status}: ")
+
+
+def reason_of(refused: Refused) -> str:
+    """The reason in a refusal, which Riak sends as a JSON word or as reasons by property."""
+    text = text_of(refused)
+    try:
+        said = json.loads(text)
+    except ValueError:
+        return text
+    if isinstance(said, dict):
+        return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in said.items()))
+    words = {
+        "not_active": "it is not active; create and activate it first",
+        "no_default_update": "the default type is in the settings, as bucket_defaults",
+    }
+    return words.get(said, text) if isinstance(said, str) else text
 
 
 def explain_refusal(refusal: str) -> str:

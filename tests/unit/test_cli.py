@@ -18,16 +18,20 @@ from dynamo.commands.printing import Exit
 COMMANDS = (
     "backup",
     "bench",
+    "bucket",
     "bucket-type",
+    "buckets",
     "delete",
     "divergence",
     "get",
     "hints",
+    "keys",
     "locate",
     "put",
     "serve",
     "status",
     "tombstones",
+    "touch",
     "up",
 )
 
@@ -216,6 +220,8 @@ def test_a_value_on_the_command_line_is_text(
     assert asked[0][1] == {
         "body": "grün".encode(),
         "content_type": "text/plain; charset=utf-8",
+        "ttl_s": None,
+        "ttl_jitter": None,
         "context": "AA==",
         "w": "all",
         "trace": None,

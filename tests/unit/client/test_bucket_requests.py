@@ -39,6 +39,12 @@ async def test_an_expiry_that_the_node_does_not_repeat_is_an_error_and_is_not_se
     assert len(old.requests) == 2
 
 
+async def test_a_node_without_touch_is_not_taken_for_a_missing_key():
+    async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
+        with pytest.raises(Unsupported):
+            await client.bucket("b").touch("k", ttl_s=60)
+
+
 @pytest.mark.parametrize(("second", "longest_s"), [(b"X-Dynamo-TTL: 9.5\r\n", 9.5), (b"", None)])
 async def test_a_key_has_the_time_left_of_its_last_value(second, longest_s):
     part = b"\r\n--x\r\nContent-Type: a/b\r\n%b\r\n"

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from urllib.parse import parse_qs
 
 import pytest
 from aiohttp.test_utils import unused_port
@@ -15,6 +16,7 @@ from dynamo.commands.ask import delete, get, locate, put
 from dynamo.commands.printing import Exit
 from dynamo.errors import BadRequest, QuorumError
 from tests.unit.commands.asked import NOT_FOUND, FakeNode, printed
+from tests.unit.commands.running import run
 
 CONTEXT = "Y29udGV4dA=="
 VALUE = "GET /buckets/b/keys/k"
@@ -239,3 +241,29 @@ async def test_a_read_that_fails_says_why_and_who_was_not_there(node: FakeNode) 
     first, *others = done.stderr.splitlines()
     assert "R-value unsatisfied: 1/2" in first
     assert [url in line for url, line in zip(dead, others, strict=True)] == [True, True]
+
+
+@pytest.mark.parametrize(("given", "ttl_s"), [("90", 90), ("1.5s", 1.5), ("30m", 1800), ("0", 0)])
+async def test_a_put_and_a_touch_take_a_time_to_live(node, given, ttl_s):
+    for request in ("PUT /buckets/b/keys/k", "POST /buckets/b/keys/k/touch"):
+        node.says(request, status=204, headers={"X-Dynamo-TTL": "1"})
+    assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 0
+    assert (await run(node, "touch", "b", "k", "--ttl", given)).exit_code == 0
+    assert [float(parse_qs(asked[2])["ttl_s"][0]) for asked in node.asked] == [ttl_s] * 2
+    assert (await run(node, "touch", "b", "other", "--ttl", given)).exit_code == Exit.NOT_FOUND
+
+
+@pytest.mark.parametrize("given", ["-1", "nan", "soon", "1w", ""])
+async def test_a_time_to_live_that_is_none_is_wrong_usage(node, given):
+    assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("ttl_s", "said"), [("0.25", "0.2 s"), ("1799.9", "29 min 59 s"), ("90000", "1 d 1 h")]
+)
+async def test_the_time_left_is_shown_apart_from_the_value(node, ttl_s, said):
+    node.says(VALUE, body=b"red", headers=SHOWN | {"X-Dynamo-TTL": ttl_s})
+    done = await run(node, "get", "b", "k")
+    assert (done.stdout, done.stderr) == ("red", f"expires in {said}\n")
+    (sibling,) = json.loads((await run(node, "get", "b", "k", "--json")).stdout)["siblings"]
+    assert sibling["ttl_s"] == float(ttl_s)

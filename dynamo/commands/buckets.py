@@ -1,0 +1,122 @@
+"""`dynamo keys`, `buckets` and `bucket`: listings, and the properties of one bucket."""
+
+from collections.abc import Iterable
+
+import click
+
+from dynamo.bench.options import asks_nodes
+from dynamo.client.answers import JsonObject
+from dynamo.client.bucket_requests import LISTING_S
+from dynamo.client.errors import Refused
+from dynamo.client.sync_client import SyncClient
+from dynamo.commands import key_options as options
+from dynamo.commands.ask import one_line
+from dynamo.commands.key_options import examples
+from dynamo.commands.printing import print_json
+from dynamo.commands.properties_option import (
+    allows_unknown,
+    check_names,
+    parse_properties,
+    print_properties,
+    reason_of,
+)
+from dynamo.errors import BadRequest
+
+_name = click.argument("name", metavar="BUCKET")
+
+
+@click.command(epilog=examples("dynamo keys fruit", "dynamo keys --type carts shop --json"))
+@asks_nodes
+@options.bucket_type
+@options.timeout(LISTING_S)
+@options.as_json
+@_name
+def keys(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool, name: str) -> None:
+    """List the keys of a bucket.
+
+    Prints them one to a line, in no order; a key with unprintable characters as a JSON string. This
+    reads the whole bucket. If the exit status is not 0, the list is incomplete.
+    """
+    with SyncClient(urls) as client:
+        listed = client.bucket(name, bucket_type=bucket_type).list_keys(timeout_s=timeout_s)
+        _print_names(listed, as_json=as_json)
+
+
+@click.command(epilog=examples("dynamo buckets", "dynamo buckets --type carts"))
+@asks_nodes
+@options.bucket_type
+@options.timeout(LISTING_S)
+@options.as_json
+def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) -> None:
+    """List the buckets that have a value.
+
+    Prints those of one bucket type, like `dynamo keys`. `dynamo bucket-type list` shows the types.
+    """
+    with SyncClient(urls) as client:
+        listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
+        _print_names(listed, as_json=as_json)
+
+
+def _print_names(names: Iterable[str], *, as_json: bool) -> None:
+    if as_json:
+        print_json(list(names))
+        return
+    for name in names:
+        click.echo(one_line(name))
+
+
+@click.group(
+    epilog=examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
+)
+def bucket() -> None:
+    """Show and change the properties of a bucket.
+
+    A bucket need not be created. It has the properties of its type, unless they are changed here.
+    """
+
+
+@bucket.command(epilog=examples("dynamo bucket show fruit"))
+@asks_nodes
+@options.bucket_type
+@options.as_json
+@_name
+def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
+    """Print all properties of a bucket."""
+    with SyncClient(urls) as client:
+        properties = client.bucket(name, bucket_type=bucket_type).properties()
+    (print_json if as_json else print_properties)(properties)
+
+
+@bucket.command(epilog=examples("dynamo bucket update cache '{\"ttl_s\":60}'"))
+@asks_nodes
+@options.bucket_type
+@allows_unknown
+@_name
+@click.argument("properties", callback=parse_properties)
+def update(
+    urls: list[str], bucket_type: str, allow_unknown: bool, name: str, properties: JsonObject
+) -> None:
+    """Change properties of a bucket, and keep the others.
+
+    PROPERTIES is a JSON object with the properties to change, or @FILE to read it from a file.
+    """
+    if not allow_unknown:
+        check_names(properties)
+    with SyncClient(urls) as client:
+        changed = client.bucket(name, bucket_type=bucket_type)
+        try:
+            changed.set_properties(properties, allow_unknown=True)
+        except Refused as refused:
+            raise BadRequest(f"{one_line(name)} is not updated: {reason_of(refused)}") from refused
+    click.echo(f"{one_line(name)} updated")
+
+
+@bucket.command(epilog=examples("dynamo bucket reset cache"))
+@asks_nodes
+@options.bucket_type
+@_name
+def reset(urls: list[str], bucket_type: str, name: str) -> None:
+    """Give a bucket the properties of its type again. Its keys stay."""
+    with SyncClient(urls) as client:
+        client.bucket(name, bucket_type=bucket_type).reset_properties()
+    click.echo(f"{one_line(name)} has the properties of its type")

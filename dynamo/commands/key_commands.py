@@ -1,0 +1,138 @@
+"""The arguments and help of `dynamo get`, `put`, `touch`, `delete` and `locate`; see `ask.py`."""
+
+import asyncio
+import mimetypes
+import sys
+from typing import BinaryIO
+
+import click
+from rich.console import Console
+
+from dynamo.client.paths import Quorum
+from dynamo.commands import ask
+from dynamo.commands import key_options as options
+from dynamo.commands.ask import Target
+from dynamo.commands.key_options import examples
+from dynamo.terminal import plain_console
+
+
+@click.command(
+    epilog=examples("dynamo get fruit apple", "dynamo get --type carts -r all carts alice --json")
+)
+@options.target
+@options.r
+@options.trace
+@options.as_json
+def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) -> None:
+    """Print the value of a key.
+
+    Prints the value of KEY in BUCKET unchanged. If it expires, the time left goes to standard
+    error.
+
+    If concurrent writes left siblings, prints all of them and the context that a write needs to
+    replace them; the exit status is 3. If there is no value, it is 4.
+    """
+    raise SystemExit(asyncio.run(ask.get(target, r=r, as_json=as_json, trace=trace)))
+
+
+@click.command(
+    epilog=examples(
+        "dynamo put fruit apple red",
+        "dynamo put sessions s1 alice --ttl 30m",
+        "dynamo put pictures apple --file apple.png",
+        "echo red | dynamo put fruit apple -",
+    )
+)
+@options.target
+@click.argument("value", required=False)
+@click.option("--file", type=click.File("rb"), help="Store the content of this file.")
+@click.option(
+    "--content-type",
+    metavar="TYPE",
+    help="Default: by the file's name, text/plain for VALUE, else application/octet-stream.",
+)
+@options.ttl
+@options.ttl_jitter
+@options.context
+@options.w
+@options.trace
+def put(
+    target: Target,
+    value: str | None,
+    file: BinaryIO | None,
+    content_type: str | None,
+    ttl_s: float | None,
+    ttl_jitter: float | None,
+    context: str | None,
+    w: Quorum | None,
+    trace: Console | None,
+) -> None:
+    """Store a value under a key.
+
+    Stores VALUE, standard input (`-`), or a file under KEY in BUCKET.
+
+    Without a context, the write is concurrent with existing values. In a bucket that keeps
+    siblings, it becomes another sibling.
+    """
+    if value == "-" and file is None:
+        body, guessed = sys.stdin.buffer.read(), None
+    elif value is not None and file is None:
+        body, guessed = value.encode("utf-8", "surrogateescape"), "text/plain; charset=utf-8"
+    elif value is None and file is not None:
+        body, guessed = file.read(), mimetypes.guess_type(file.name)[0]
+    else:
+        raise click.UsageError("give either VALUE (`-` for standard input) or --file")
+    work = ask.put(
+        target,
+        body,
+        content_type=content_type or guessed or "application/octet-stream",
+        ttl_s=ttl_s,
+        ttl_jitter=ttl_jitter,
+        context=context,
+        w=w,
+        trace=trace,
+    )
+    raise SystemExit(asyncio.run(work))
+
+
+@click.command(epilog=examples("dynamo touch sessions s1 --ttl 30m"))
+@options.target
+@options.ttl
+@options.ttl_jitter
+@options.w
+def touch(target: Target, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None) -> None:
+    """Change when a key expires.
+
+    The value of KEY in BUCKET stays as it is. The exit status is 4 if there is none.
+    """
+    raise SystemExit(asyncio.run(ask.touch(target, ttl_s=ttl_s, ttl_jitter=ttl_jitter, w=w)))
+
+
+@click.command(epilog=examples("dynamo delete fruit apple"))
+@options.target
+@options.context
+@options.r
+@options.w
+@options.trace
+def delete(
+    target: Target, context: str | None, r: Quorum | None, w: Quorum | None, trace: Console | None
+) -> None:
+    """Delete a key.
+
+    Deletes KEY in BUCKET. With a context, deletes only the values that the context covers. Without
+    one, the key is read first, from -r replicas; the deletion is written to -w replicas.
+
+    The exit status is 4 if there was no value.
+    """
+    raise SystemExit(asyncio.run(ask.delete(target, context=context, r=r, w=w, trace=trace)))
+
+
+@click.command(epilog=examples("dynamo locate fruit apple"))
+@options.target
+@options.as_json
+def locate(target: Target, as_json: bool) -> None:
+    """Show which nodes hold a key.
+
+    Lists the primaries of KEY in BUCKET, then the nodes that can stand in for them.
+    """
+    raise SystemExit(asyncio.run(ask.locate(target, plain_console(), as_json=as_json)))

@@ -1,0 +1,121 @@
+"""Arguments and options of the commands that work on buckets and keys."""
+
+import functools
+import re
+from collections.abc import Callable
+from typing import cast
+
+import click
+from rich.console import Console
+
+from dynamo.bench.options import FiniteRange, asks_nodes, quorum_text
+from dynamo.client.paths import Quorum
+from dynamo.commands.ask import Target
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.terminal import plain_console
+
+Command = Callable[..., None]
+
+TIMEOUT_S_DEFAULT = 10.0
+
+_DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?)([smhd]?)")
+_UNIT_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def examples(*lines: str) -> str:
+    """The examples below a command's help. The first character keeps click from joining lines."""
+    return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
+
+
+def _quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> Quorum | None:
+    text = quorum_text(ctx, param, given)
+    return cast("Quorum | None", int(text) if text is not None and text.isdecimal() else text)
+
+
+def _seconds(ctx: click.Context, param: click.Parameter, given: str | None) -> float | None:
+    if given is None:
+        return None
+    if (duration := _DURATION.fullmatch(given)) is None:
+        raise click.BadParameter(f"{given!r} is not a time such as 90, 1.5s, 30m, 12h or 7d.")
+    return float(duration[1]) * _UNIT_S[duration[2]]
+
+
+def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> Console | None:
+    return plain_console(stderr=True) if given else None
+
+
+as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+bucket_type = click.option(
+    "--type",
+    "bucket_type",
+    default=DEFAULT_BUCKET_TYPE.decode(),
+    show_default=True,
+    help="The bucket's type.",
+)
+context = click.option(
+    "--context",
+    metavar="TOKEN",
+    help="Context from `dynamo get`; replaces exactly what that showed.",
+)
+r = click.option(
+    "-r",
+    callback=_quorum,
+    metavar="QUORUM",
+    help="Number of replicas that must answer; default: the bucket's.",
+)
+w = click.option(
+    "-w",
+    callback=_quorum,
+    metavar="QUORUM",
+    help="Number of replicas that must have stored it on disk; default: the bucket's.",
+)
+trace = click.option(
+    "--trace",
+    is_flag=True,
+    callback=_trace_console,
+    help="Wait for all replicas, and print what each did to standard error.",
+)
+ttl = click.option(
+    "--ttl",
+    "ttl_s",
+    callback=_seconds,
+    metavar="TIME",
+    help="Expire after this time: seconds, or 30m, 12h, 7d; 0 for never. Default: the bucket's.",
+)
+ttl_jitter = click.option(
+    "--ttl-jitter",
+    type=FiniteRange(min=0, max=1, max_open=True),
+    metavar="SHARE",
+    help="Spread the time by this share: 0.1 makes 60 s 54 to 66 s. Default: the bucket's.",
+)
+
+
+def timeout(default_s: float) -> Callable[[Command], Command]:
+    """The option `--timeout-s`."""
+    return click.option(
+        "--timeout-s",
+        type=FiniteRange(min=0.001),
+        default=default_s,
+        show_default=True,
+        help="Seconds for the whole command.",
+    )
+
+
+def target(command: Command) -> Command:
+    """The arguments BUCKET and KEY and the options that locate them, passed on as one `Target`."""
+
+    @asks_nodes
+    @bucket_type
+    @timeout(TIMEOUT_S_DEFAULT)
+    @click.argument("bucket")
+    @click.argument("key")
+    @functools.wraps(command)
+    def with_target(
+        urls: list[str], bucket_type: str, timeout_s: float, bucket: str, key: str, **others: object
+    ) -> None:
+        where = Target(
+            urls=urls, bucket_type=bucket_type, bucket=bucket, key=key, timeout_s=timeout_s
+        )
+        command(where, **others)
+
+    return with_target
