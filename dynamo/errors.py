@@ -16,6 +16,9 @@
     |   `-- Corrupted            a record does not match its checksum
     `-- RequestError             a client's request was not done
         |-- BadRequest           the request is invalid (definite)
+        |   |-- UnknownBucketType
+        |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
+        |   `-- ObjectTooLarge
         |-- LevelTooLow          it needs a higher level of the cluster (definite)
         |-- NotReady             this node does not serve yet (definite)
         |-- PlacementPassed      a replica knows a newer placement of the key (definite)
@@ -142,6 +145,21 @@ class BadRequest(RequestError):
     """The request is invalid."""
 
     definite = True
+
+
+class UnknownBucketType(BadRequest):
+    """The bucket type does not exist, or is not active."""
+
+    def __init__(self, bucket_type: bytes) -> None:
+        super().__init__(f"Unknown bucket type: {bucket_type.decode('utf-8', 'surrogateescape')}")
+
+
+class QuorumTooLarge(BadRequest):
+    """The request asks for more replicas than its bucket has."""
+
+
+class ObjectTooLarge(BadRequest):
+    """The object has more bytes than the setting `object_bytes_max` allows."""
 
 
 class LevelTooLow(RequestError):

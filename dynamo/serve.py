@@ -18,6 +18,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
 from dynamo import advice, limits
+from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.errors import DynamoError
 from dynamo.http.server.server import HttpServer
@@ -210,7 +211,10 @@ async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterato
             await node.start()
         except OSError as error:
             raise rpc_port(config).explain(error) from error
-        http = HttpServer(node, clients)
+        api = Api(node)
+        api.start()
+        put_away.callback(api.stop)
+        http = HttpServer(api, clients)
         put_away.push_async_callback(node.drain)
         put_away.push_async_callback(http.stop)
         # Before the node has joined: clients then get an error that says so, not a closed port.

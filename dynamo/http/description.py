@@ -1,20 +1,85 @@
-"""`/openapi.json`: the description of the HTTP interface, in OpenAPI 3.1."""
+"""The whole description, as `/openapi.json` has it. Pure."""
 
-from dynamo.http.negotiation import form_for
-from dynamo.http.openapi.document import document_bytes
-from dynamo.http.reply import JSON, NOT_ACCEPTABLE, VARY, Reply
-from dynamo.http.request import Request
-from dynamo.http.routes import Target
-from dynamo.version import VERSION
+import json
+from collections.abc import Mapping
+from functools import cache
+from typing import Final
 
-_FORMS = ("application/json", "application/vnd.oai.openapi+json")
+from dynamo.http.openapi.answers import HEADERS, RESPONSES
+from dynamo.http.openapi.parameters import PARAMETERS
+from dynamo.http.openapi.parts import Json
+from dynamo.http.openapi.schemas import (
+    admin,
+    bucket_types,
+    cluster,
+    lists,
+    objects,
+    properties,
+    reports,
+    server,
+    texts,
+)
+from dynamo.http.routes.route import TAGS
+from dynamo.http.routes.table import ROUTES
+
+_ABOUT = """\
+A leaderless key-value store after Amazon's Dynamo, with the HTTP interface of Riak KV.
+
+Any node takes any request. `Accept` chooses between forms of an answer, `Accept-Encoding: gzip` is
+honoured, and an unknown query parameter is ignored. A method that a path does not have is answered
+`405` with `Allow`, a path that does not exist `404`, a method that HTTP does not have `501`.
+Names in paths are bytes: each part is percent-decoded by itself, and `+` is a blank.
+Before its path is looked at, a request may be answered `400`, if it is none; `431`, if its head is
+too large; `503`, if too much is at work or held. The connection ends with a `400` or `431`.
+Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were stored.
+"""
 
 
-class Description:
-    """The handler for `/openapi.json`."""
+_SCHEMAS: Final[Mapping[str, Json]] = {
+    **texts.SCHEMAS,
+    **objects.SCHEMAS,
+    **lists.SCHEMAS,
+    **properties.SCHEMAS,
+    **server.SCHEMAS,
+    **admin.SCHEMAS,
+    **reports.SCHEMAS,
+    **cluster.SCHEMAS,
+    **bucket_types.SCHEMAS,
+}
 
-    async def read(self, request: Request, target: Target, query: str) -> Reply:
-        """GET of the description."""
-        if form_for(request.headers, _FORMS) is None:
-            return NOT_ACCEPTABLE
-        return Reply(200, JSON + VARY, document_bytes(VERSION))
+
+def document(version: str) -> Json:
+    """The description as an object; `version` is that of this program."""
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "dynamo",
+            "version": version,
+            "summary": "Riak KV's HTTP API, and what is beyond it.",
+            "description": _ABOUT,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/", "description": "The node that was asked."}],
+        "tags": [{"name": name, "description": said} for name, said in TAGS.items()],
+        "paths": _paths(),
+        "components": {
+            "schemas": _SCHEMAS,
+            "parameters": PARAMETERS,
+            "headers": HEADERS,
+            "responses": RESPONSES,
+        },
+    }
+
+
+def _paths() -> dict[str, dict[str, Json]]:
+    paths: dict[str, dict[str, Json]] = {}
+    for route in ROUTES:
+        for method in route.methods:
+            paths.setdefault(route.path, {})[method.lower()] = route.operation(method)
+    return paths
+
+
+@cache
+def document_bytes(version: str) -> bytes:
+    """The description as JSON; made at the first request."""
+    return json.dumps(document(version), separators=(",", ":")).encode()

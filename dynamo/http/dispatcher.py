@@ -4,32 +4,25 @@ A connection reads a `Request`, calls `Dispatcher.admit`, awaits `Dispatcher.ans
 that returns.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
 
-from dynamo.api.admission import BEAT_S, Admission
-from dynamo.api.large_answers import LARGE_BYTES, LargeAnswers
+from dynamo.api.api import Api
+from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded
-from dynamo.http.epoch_header import epoch_line, known_epoch
+from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, failed, reply_to
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.negotiation import takes_gzip
+from dynamo.http.paths import is_data_path
 from dynamo.http.render import http_date
 from dynamo.http.reply import Reply, Stream, text
 from dynamo.http.request import Headers, Request
-from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.router import Router
-from dynamo.http.routes import is_data_path
-from dynamo.node.node import Node
 
 log = logging.getLogger(__name__)
-
-_LARGEST_AT_ONCE_MIN: Final = 4
-"""There is always room for so many objects of the largest size."""
 
 OnSent = Callable[[], None]
 """Called once an answer is sent, or never will be."""
@@ -44,34 +37,27 @@ class Dispatcher:
         figures: what the HTTP interface counts.
     """
 
-    def __init__(self, node: Node, server_figures: Sequence[Figure]) -> None:
+    def __init__(self, api: Api, server_figures: Sequence[Figure]) -> None:
         """Build the handlers of all resources.
 
         Args:
-            node: whose interface this is.
+            api: answers the requests.
             server_figures: what the server counts itself.
         """
-        config = node.config
-        bytes_max = max(config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max)
-        self.admission = Admission(
-            in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
-        )
-        self.large_answers = LargeAnswers(bytes_max)
-        self._node = node
+        self.admission = api.admission
+        self.large_answers = api.large_answers
+        self._api = api
         self._requests = 0
         self._refused = 0
         self._shed = 0
         self._shed_reads = 0
         self._failures = 0
         self.figures: Sequence[Figure] = (*self._own_figures(), *server_figures)
-        self._info = ServerInfo(node, self.figures)
-        self._router = Router(node, self._info, self.figures, reading_bytes_max=bytes_max)
+        self._router = Router(api, self.figures)
         self._compressor = Compressor()
         self._date_s = -1
         self._date_lines = ""
         self._refusals: dict[tuple[str, bool], Reply] = {}
-        self._beat: asyncio.TimerHandle | None = None
-        self._beaten_s = 0.0
 
     def _own_figures(self) -> tuple[Figure, ...]:
         return (
@@ -106,24 +92,8 @@ class Dispatcher:
             ),
         )
 
-    def start(self) -> None:
-        """Begin to measure how late the event loop runs."""
-        loop = asyncio.get_running_loop()
-        self._beaten_s = loop.time()
-        self._beat = loop.call_later(BEAT_S, self._on_beat)
-
-    def _on_beat(self) -> None:
-        loop = asyncio.get_running_loop()
-        now_s = loop.time()
-        self.admission.beat(now_s - self._beaten_s)
-        self._beaten_s = now_s
-        self._info.look(now_s)
-        self._beat = loop.call_later(BEAT_S, self._on_beat)
-
     def stop(self) -> None:
-        """End what `start` began. No request may be in flight any more."""
-        if self._beat is not None:
-            self._beat.cancel()
+        """End the threads that compress. No request may be in flight any more."""
         self._compressor.close()
 
     # -- answers ---------------------------------------------------------------------------------
@@ -209,19 +179,19 @@ class Dispatcher:
     @property
     def epoch(self) -> int:
         """The epoch of the node's placement."""
-        return self._node.ring.epoch
+        return self._api.epoch
 
     def common_lines(self, request: Request | None) -> str:
         """The header lines that any answer to this request has; None for one that was not read."""
-        now_s = self._node.wall_ms() // 1000
+        now_s = self._api.wall_ms() // 1000
         if now_s != self._date_s:
             self._date_s = now_s
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
         if request is None:
             return self._date_lines
         known = request.derived[known_epoch]
-        if known is not None and known < (epoch := self.epoch):
-            return self._date_lines + epoch_line(epoch, request.raw_path)
+        if known is not None and known < self.epoch and self._router.takes(request, EPOCH):
+            return f"{self._date_lines}{EPOCH}: {self.epoch}\r\n"
         return self._date_lines
 
     # -- admission -------------------------------------------------------------------------------
@@ -252,7 +222,7 @@ class Dispatcher:
         if self.admission.is_full:
             reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:
-            reason = f"requests would wait longer than {self._node.config.queue_s_max:g} s here\n"
+            reason = f"requests would wait longer than {self._api.config.queue_s_max:g} s here\n"
         return failed(method, text(503, reason), None)
 
 

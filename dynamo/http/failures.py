@@ -1,6 +1,8 @@
 """Translates the store's errors into HTTP answers. Pure.
 
     BadRequest            400    the request is wrong
+    UnknownBucketType     404
+    ObjectTooLarge        413
     LevelTooLow           409    the cluster has to be upgraded first
     NotReady              503    this node has not joined yet
     Overloaded            503    a limit was reached
@@ -24,15 +26,21 @@ from dynamo.errors import (
     CodecError,
     DynamoError,
     LevelTooLow,
+    ObjectTooLarge,
     QuorumError,
+    QuorumTooLarge,
     RequestError,
+    UnknownBucketType,
 )
-from dynamo.http.reply import HTML, RETRY, Reply, receipt_line, text
+from dynamo.http.reply import HTML, PLAIN, RETRY, Reply, receipt_line, text
 
 WRITING: Final = frozenset({"PUT", "POST", "DELETE"})
 
 _UNTYPED: Final = frozenset({"PW", "node_confirms"})
 """Riak answers these errors to a DELETE as `text/html`."""
+
+_BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
+"""Riak's content types for a quorum above `n_val`; that of a read has none."""
 
 
 def reply_to(error: DynamoError, method: str) -> Reply:
@@ -40,6 +48,12 @@ def reply_to(error: DynamoError, method: str) -> Reply:
     said = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
         said += f"{error.reason}\n"
+    if isinstance(error, UnknownBucketType):
+        return text(404, str(error))
+    if isinstance(error, ObjectTooLarge):
+        return text(413, said)
+    if isinstance(error, QuorumTooLarge):
+        return text(400, said)._replace(head=_BEYOND_N_HEADS.get(method, ""))
     if isinstance(error, BadRequest) and error.definite:
         return text(400, said)
     if isinstance(error, LevelTooLow):

@@ -12,7 +12,7 @@ import msgspec
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.errors import BadRequest, DeadlineExceeded
-from dynamo.http.routes import decode
+from dynamo.http.paths import decode
 
 TIMEOUT_S_MAX = 3600.0
 """The longest timeout of a request for an object; longer ones are shortened."""

@@ -10,7 +10,7 @@ import mmh3
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
-from dynamo.http.routes import Style, Target
+from dynamo.http.paths import Style, Target
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 DRAWN_BITS: Final = 161

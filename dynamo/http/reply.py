@@ -8,8 +8,6 @@ from collections.abc import AsyncGenerator
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from dynamo.errors import BadRequest
-
 
 class Reply(NamedTuple):
     """A whole answer.
@@ -74,11 +72,6 @@ def by_stand_ins(reply: Reply) -> Reply:
 def unknown_type(bucket_type: bytes) -> Reply:
     """The answer where a path names an unknown bucket type."""
     return text(404, f"Unknown bucket type: {bucket_type.decode('utf-8', 'surrogateescape')}")
-
-
-def beyond_n(error: BadRequest, head: str = "") -> Reply:
-    """The answer to a quorum above `n_val`. Its content type differs by method, as in Riak."""
-    return Reply(400, head, f"{error}\n".encode())
 
 
 STATUS_LINES: Final = {

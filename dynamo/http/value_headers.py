@@ -14,7 +14,7 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Link, Value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
-from dynamo.http.routes import Style, Target, decode
+from dynamo.http.paths import Style, Target, decode
 
 Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
@@ -58,23 +58,6 @@ def context_of(headers: Headers, name: str = VCLOCK) -> Context | None:
 def is_media_type(content_type: str) -> bool:
     """Whether it has the form `type/subtype`, whatever follows."""
     return _MEDIA_TYPE.match(content_type) is not None
-
-
-DESCRIBED_BYTES_MAX = 2**20
-"""More than the headers of one request can add to a value. Only indexes can add more, because the
-name of the field is stored with each term."""
-
-_ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
-
-
-def value_bytes(value: Value) -> int:
-    """The size of a value as it is stored, body and metadata, to within a few bytes."""
-    texts = [value.content_type, value.content_encoding]
-    texts += [text for entry in (*value.meta, *value.indexes) for text in entry]
-    size = sum([len(text.encode("utf-8", "surrogateescape")) for text in texts])
-    size += sum([len(name) for link in value.links for name in link])
-    entries = len(texts) + 3 * len(value.links)
-    return len(value.body) + size + _ENTRY_BYTES * entries
 
 
 class Described(msgspec.Struct, frozen=True):

@@ -134,7 +134,7 @@ class Assembly(ABC):
         self._epochs = Epochs(self.view, self._memory, self.links.peers)
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
-        self.dispatch = Dispatch(self.view, self._epochs, self._transfer, self._own)
+        self.dispatch: Dispatch = Dispatch(self.view, self._epochs, self._transfer, self._own)
         self._send = self.dispatch.send
         publisher = Publisher(self.view, self._memory, self.links.gossip)
         self.upgrade = Upgrade(

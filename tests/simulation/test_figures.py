@@ -7,6 +7,7 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from dynamo.api.api import Api
 from dynamo.core.figures import Histogram, named
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -119,7 +120,7 @@ def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
 
 
 def _stats(node: Node) -> dict[str, object]:
-    return ServerInfo(node, HttpServer(node).figures).everything()
+    return ServerInfo(Api(node), HttpServer(Api(node)).figures, bytes).everything()
 
 
 @pytest.mark.parametrize("name", DASHBOARDS + DISTRIBUTIONS)

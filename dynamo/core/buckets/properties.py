@@ -13,7 +13,7 @@ import msgspec
 
 from dynamo.core.lifetimes import Lifetime, lifetime_of
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.errors import BadRequest
+from dynamo.errors import QuorumTooLarge
 
 Count = int | str
 """A number of replicas, or one of `one`, `quorum`, `all`."""
@@ -118,7 +118,7 @@ class Properties:
         """The quorum of a read.
 
         Raises:
-            BadRequest: an option asks for more than N replicas.
+            QuorumTooLarge: an option asks for more than N replicas.
         """
         return self._reads.get(asked) or _cache(self._reads, asked, self._read(asked, self.r))
 
@@ -126,7 +126,7 @@ class Properties:
         """The quorum of a write.
 
         Raises:
-            BadRequest: an option asks for more than N replicas.
+            QuorumTooLarge: an option asks for more than N replicas.
         """
         return self._writes.get(asked) or _cache(self._writes, asked, self._write(asked, self.w))
 
@@ -137,7 +137,7 @@ class Properties:
         R + W > N could still return the deleted value.
 
         Raises:
-            BadRequest: an option asks for more than N replicas.
+            QuorumTooLarge: an option asks for more than N replicas.
         """
         both = self.rw if asked.rw is None else asked.rw
         if both is None or asked.r is not None or asked.w is not None:
@@ -207,6 +207,6 @@ def _number(count: Count, n: int) -> int:
 
 def _check_against_n(n: int, *counts: int) -> None:
     if max(counts) > n:
-        raise BadRequest(
+        raise QuorumTooLarge(
             f"Specified w/dw/pw/node_confirms values invalid for bucket n value of {n}"
         )

@@ -6,6 +6,8 @@ so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
 
 from typing import Final, NamedTuple
 
+import msgspec
+
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.errors import CodecError
 
@@ -27,6 +29,22 @@ class Program(NamedTuple):
     version: str = "0.1.0"
     can: int = 1
     at: int = 1
+
+
+class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """Whether the level of a cluster can be raised.
+
+    Attributes:
+        level: of the cluster.
+        level_max: the highest level that the asked node knows.
+        obstacles: the nodes that are down or too old for it, each with its reason.
+        warnings: what the new level changes for existing buckets.
+    """
+
+    level: int
+    level_max: int
+    obstacles: dict[str, str]
+    warnings: list[str]
 
 
 def level_fact(level: int) -> Fact:

@@ -23,16 +23,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from urllib.parse import parse_qs
 
+from dynamo.api.api import Api
 from dynamo.core.codec import decode_siblings, decode_value, encode_context
 from dynamo.core.divergence import DivergentKey
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
 from dynamo.errors import BadRequest
 from dynamo.http.parameters import parse_query, timeout_of
+from dynamo.http.paths import Target
 from dynamo.http.reply import CHANGED, RETRY, Reply, unknown_type
 from dynamo.http.request import Request
 from dynamo.http.resources.buckets import as_text, json_reply
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 
 HINTS_WAIT_S_DEFAULT = 30.0
 HINTS_WAIT_S_MAX = 3600.0
@@ -44,8 +44,8 @@ DIVERGENT_KEYS_MAX = 1000
 class Admin:
     """Handlers for `/admin`."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, api: Api) -> None:
+        self._node = api.node
 
     async def members(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the members."""

@@ -8,12 +8,12 @@
 The properties of an active type are changed as in Riak, by PUT to `/types/T/props`.
 """
 
+from dynamo.api.api import Api
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.paths import Target
 from dynamo.http.reply import CHANGED, Reply, text
 from dynamo.http.request import Request
 from dynamo.http.resources.buckets import as_text, changes_in, json_reply
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 
 _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
 
@@ -21,19 +21,19 @@ _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...
 class BucketTypes:
     """Handlers for `/admin/bucket-types`."""
 
-    def __init__(self, node: Node, bodies: BodyReader) -> None:
-        self._node = node
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._types = api.buckets.types
         self._bodies = bodies
 
     async def list(self, request: Request, target: Target, query: str) -> Reply:
         """GET of all types, the default one first."""
-        known = self._node.bucket_types.known()
+        known = self._types.known()
         types = [{"name": as_text(name), "active": active} for name, active in known.items()]
         return json_reply({"types": types})
 
     async def status(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the state of a type. Nodes that do not know it are told of it."""
-        status = await self._node.bucket_types.status(target.bucket_type)
+        status = await self._types.status(target.bucket_type)
         if status is None:
             return _unknown(target)
         return json_reply(
@@ -54,14 +54,14 @@ class BucketTypes:
         given = changes_in(body)
         if given is None:
             return text(400, _BAD_BODY)
-        await self._node.bucket_types.create(target.bucket_type, given)
+        await self._types.create(target.bucket_type, given)
         return CHANGED
 
     async def activate(self, request: Request, target: Target, query: str) -> Reply:
         """Activate a type."""
-        if target.bucket_type not in self._node.bucket_types.known():
+        if target.bucket_type not in self._types.known():
             return _unknown(target)
-        is_new = await self._node.bucket_types.activate(target.bucket_type)
+        is_new = await self._types.activate(target.bucket_type)
         return json_reply({"name": as_text(target.bucket_type), "was_active": not is_new})
 
 

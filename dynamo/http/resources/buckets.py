@@ -8,11 +8,13 @@ import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from typing import cast
 
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, encode_bucket
+from dynamo.api.api import Api
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query, timeout_of
+from dynamo.http.paths import Style, Target
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -25,8 +27,6 @@ from dynamo.http.reply import (
     text,
 )
 from dynamo.http.request import Request
-from dynamo.http.routes import Style, Target
-from dynamo.node.node import Node
 
 KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000
@@ -44,8 +44,8 @@ _BAD_BODY = """PUT must be a JSON object of the form:
 class Buckets:
     """Handlers for the paths of buckets and bucket types."""
 
-    def __init__(self, node: Node, bodies: BodyReader) -> None:
-        self._node = node
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._buckets = api.buckets
         self._bodies = bodies
         self._lists_bytes = 0
 
@@ -59,9 +59,9 @@ class Buckets:
         return NO_PATH if shown is None else json_reply(shown)
 
     def _properties(self, target: Target) -> dict[str, object] | None:
-        properties = self._node.properties.of(Bucket(target.bucket_type, target.bucket))
-        if properties is None:
+        if not self._buckets.exists(Bucket(target.bucket_type, target.bucket)):
             return None
+        properties = self._buckets.properties(target.bucket_type, target.bucket)
         name = {"name": as_text(target.bucket)} if target.bucket else {}
         return {"props": {**name, **properties.everything}}
 
@@ -79,20 +79,17 @@ class Buckets:
             return UNSUPPORTED_MEDIA_TYPE
         if not target.bucket and target.bucket_type == DEFAULT_BUCKET_TYPE:
             return json_reply("no_default_update", 400)
-        if self._node.properties.of(bucket) is None:
+        if not self._buckets.exists(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
-        reasons = self._node.properties.refused(bucket, changes)
-        if reasons:
-            return json_reply(reasons, 400)
-        await self._node.bucket_properties.change(bucket, changes)
-        return CHANGED
+        reasons = await self._buckets.change(bucket, changes)
+        return json_reply(reasons, 400) if reasons else CHANGED
 
     async def reset_properties(self, request: Request, target: Target, query: str) -> Reply:
         """DELETE of a bucket's own properties: back to those of its type."""
         bucket = Bucket(target.bucket_type, target.bucket)
-        if self._node.properties.of(bucket) is None:
+        if not self._buckets.exists(bucket):
             return NO_PATH
-        await self._node.bucket_properties.reset(bucket)
+        await self._buckets.reset(bucket)
         return CHANGED
 
     # -- lists -----------------------------------------------------------------------------------
@@ -108,8 +105,7 @@ class Buckets:
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         bucket = Bucket(target.bucket_type, target.bucket)
-        properties = self._node.properties.of(bucket)
-        if properties is None:
+        if not self._buckets.exists(bucket):
             return NO_PATH
         first: dict[str, object] = {}
         if target.style is Style.OLD and given.get("props") != "false":
@@ -117,10 +113,7 @@ class Buckets:
         if not lists:
             lists_nothing = target.style is Style.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
-        encode_bucket(bucket)  # refuses a name that is too long while the status is not sent yet
-        pages = self._node.listing.keys(
-            bucket, properties.read_quorum(), properties.conflicts, timeout_s=timeout_s
-        )
+        pages = self._buckets.keys(bucket, timeout_s)
         if wanted == "true":
             return await self._whole("keys", pages, first)
         return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))
@@ -131,18 +124,12 @@ class Buckets:
         timeout_s = _timeout_s(given, BUCKETS_TIMEOUT_MS)
         if form_for(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
-        properties = self._node.properties.of(Bucket(target.bucket_type, b""))
-        if properties is None:
+        if not self._buckets.exists(Bucket(target.bucket_type, b"")):
             return NO_PATH
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
             return json_reply({"buckets": []})
-        pages = self._node.listing.buckets(
-            target.bucket_type,
-            properties.read_quorum(),
-            properties.conflicts,
-            timeout_s=timeout_s,
-        )
+        pages = self._buckets.names(target.bucket_type, timeout_s)
         if wanted == "true":
             return await self._whole("buckets", pages, {})
         return Stream(JSON + VARY, _streamed("buckets", pages, {}, old=False))

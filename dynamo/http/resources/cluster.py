@@ -4,19 +4,20 @@
 /admin/cluster/plans    POST shows what some changes would do, such as {"leave":["n2"]}
 /admin/cluster/commit   POST begins a plan: {"plan":"8f3a02c1"}
 /admin/cluster/abort    POST gives up what still moves
+/admin/cluster/upgrade  GET tells whether the level can be raised; POST raises it
 """
 
 from typing import TypeVar
 
 import msgspec
 
+from dynamo.api.api import Api
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.paths import Target
 from dynamo.http.reply import JSON, VARY, Reply
 from dynamo.http.request import Request
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 
 _T = TypeVar("_T")
 
@@ -24,8 +25,9 @@ _T = TypeVar("_T")
 class ClusterChanges:
     """Handlers for `/admin/cluster`."""
 
-    def __init__(self, node: Node, bodies: BodyReader) -> None:
-        self._plans = node.plans
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._cluster = api.cluster
+        self._plans = api.cluster.plans
         self._bodies = bodies
 
     async def status(self, request: Request, target: Target, query: str) -> Reply:
@@ -49,6 +51,14 @@ class ClusterChanges:
     async def abort(self, request: Request, target: Target, query: str) -> Reply:
         """Give up what still moves."""
         return _reply(await self._plans.abort())
+
+    async def check_upgrade(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of the level, and of what keeps it from rising."""
+        return _reply(await self._cluster.check_upgrade())
+
+    async def upgrade(self, request: Request, target: Target, query: str) -> Reply:
+        """Raise the level."""
+        return _reply(await self._cluster.upgrade())
 
 
 def _decoded(body: bytes, wanted: type[_T]) -> _T:

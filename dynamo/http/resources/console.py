@@ -11,9 +11,9 @@ from functools import cache
 from importlib.resources import files
 from typing import Final
 
+from dynamo.http.paths import Target
 from dynamo.http.reply import NO_PATH, VARY, Reply, page
 from dynamo.http.request import Request
-from dynamo.http.routes import Target
 
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
 

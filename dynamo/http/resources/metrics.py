@@ -21,9 +21,9 @@ from prometheus_client.registry import Collector
 
 from dynamo.core.figures import Buckets, Count, Figure, Gauge
 from dynamo.http.negotiation import quality_of
+from dynamo.http.paths import Target
 from dynamo.http.reply import Reply
 from dynamo.http.request import Request
-from dynamo.http.routes import Target
 
 PREFIX: Final = "dynamo_"
 

@@ -1,8 +1,11 @@
 """GET and HEAD of an object: its value, or all siblings in the form that the client accepts."""
 
-from dynamo.api.large_reads import VALUE_BYTES, LargeReads
+from msgspec.structs import replace
+
+from dynamo.api.api import Api
+from dynamo.api.objects import Trace
+from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
-from dynamo.errors import BadRequest
 from dynamo.http.negotiation import (
     NOT_MODIFIED,
     accepts_anything,
@@ -13,6 +16,7 @@ from dynamo.http.negotiation import (
     unmet,
 )
 from dynamo.http.parameters import Parameters
+from dynamo.http.paths import Target
 from dynamo.http.render import DRAWN_BITS, drawn, vtag
 from dynamo.http.reply import (
     NO_PATH,
@@ -23,22 +27,15 @@ from dynamo.http.reply import (
     VARY,
     VARY_SIBLINGS,
     Reply,
-    beyond_n,
     by_stand_ins,
-    unknown_type,
 )
 from dynamo.http.request import Headers, Request
 from dynamo.http.resources.object_view import (
-    ObjectView,
     context_line,
+    current_of,
     lone_lines,
     siblings_reply,
-    view_of,
 )
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
-from dynamo.node.requests.reads.read import ReadReport
-from dynamo.node.requests.tracing import Trace
 
 _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
 
@@ -46,35 +43,20 @@ _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
 class ObjectReads:
     """Reads objects."""
 
-    def __init__(self, node: Node, large: LargeReads) -> None:
-        self._node = node
-        self._large = large
+    def __init__(self, api: Api) -> None:
+        self._api = api
 
     async def read(
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
     ) -> Reply:
         """GET or HEAD of an object."""
-        properties = self._node.properties.of((target.bucket_type, target.bucket))
-        if properties is None:
-            return unknown_type(target.bucket_type)
-        try:
-            quorum = properties.read_quorum(wanted.asked)
-        except BadRequest as error:
-            return beyond_n(error)
-        key = Key(target.bucket_type, target.bucket, target.key)
-        get = self._node.coordinator.get
-        timeout_s = wanted.within_s(self._node.config.request_timeout_s)
-        report = ReadReport()
-        if self._large.expects(key):
-            async with self._large.turn():
-                state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
-        else:
-            state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
-        view = view_of(state, properties.conflicts)
-        if view.values and len(view.values[0][1].body) > VALUE_BYTES:
-            self._large.note(key)
+        api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
+        if wanted.timeout_ms == 0:  # Riak refuses a wrong type or quorum first
+            api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
+        timeout_s = wanted.within_s(api.config.request_timeout_s)
+        view = await api.objects.get(key, wanted.asked, timeout_s, trace)
         reply = self._shown(request, target, wanted, view)
-        return reply if report.primaries else by_stand_ins(reply)
+        return by_stand_ins(reply) if view.is_from_stand_ins else reply
 
     def _shown(
         self, request: Request, target: Target, wanted: Parameters, view: ObjectView
@@ -87,7 +69,7 @@ class ObjectReads:
             chosen = [entry for entry in view.values if vtag(entry[0]) == wanted.vtag]
             if not chosen:
                 return NO_PATH
-            view = ObjectView(chosen, view.context, exists=not chosen[0][1].deleted)
+            view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
         if len(view.values) > 1:
             return self._read_siblings(request, target, view)
         return self._read_one(request, target, view)
@@ -121,8 +103,8 @@ class ObjectReads:
         return siblings_reply(view, target, form, self._drawn())
 
     def _unmet_read(self, request: Request, view: ObjectView, vary: str) -> Reply | None:
-        current = view.current
-        status = unmet(request.headers, current, now_ms=self._node.wall_ms(), reading=True)
+        current = current_of(view)
+        status = unmet(request.headers, current, now_ms=self._api.wall_ms(), reading=True)
         if status is None:
             return None
         if status == NOT_MODIFIED:
@@ -130,7 +112,7 @@ class ObjectReads:
         return PRECONDITION_FAILED
 
     def _drawn(self) -> str:
-        return drawn(self._node.rng.getrandbits(DRAWN_BITS))
+        return drawn(self._api.random_bits(DRAWN_BITS))
 
 
 def _takes_any_value(headers: Headers) -> bool:

@@ -1,16 +1,10 @@
-"""An object as clients see it: its values, its ETag, and the context for the next write."""
+"""An object in HTTP: its ETag, its header lines, and the answer with all siblings."""
 
 from binascii import b2a_base64
 
-import msgspec
-
-from dynamo.core.codec import encode_context
-from dynamo.core.conflicts import visible_values
-from dynamo.core.ids import Dot
-from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings
-from dynamo.core.values import Value
+from dynamo.api.views import ObjectView
 from dynamo.http.negotiation import Current
+from dynamo.http.paths import Target
 from dynamo.http.render import (
     http_date,
     index_lines,
@@ -21,7 +15,6 @@ from dynamo.http.render import (
     vtag,
 )
 from dynamo.http.reply import PLAIN, VARY_SIBLINGS, Reply
-from dynamo.http.routes import Target
 
 _INERT_TYPES = frozenset(
     {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
@@ -31,38 +24,15 @@ _SANDBOX = "Content-Security-Policy: sandbox\r\n"
 """A stored page has the node's origin. Its scripts could do all that the console does."""
 
 
-class ObjectView(msgspec.Struct, frozen=True):
-    """An object as clients see it.
-
-    Attributes:
-        values: with their dots, tombstones included.
-        context: encoded. It covers all siblings, even if only one of them is shown.
-        exists: whether any of the values is no tombstone.
-    """
-
-    values: list[tuple[Dot, Value]]
-    context: bytes
-    exists: bool
-
-    @property
-    def current(self) -> Current:
-        """What conditions are checked against: the one value, or all siblings together."""
-        if not self.exists:
-            return Current(False, "", 0)
-        if len(self.values) == 1:
-            dot, value = self.values[0]
-            return Current(True, vtag(dot), value.modified_at_ms)
-        newest_ms = max(value.modified_at_ms for _, value in self.values)
-        return Current(True, siblings_tag(self.context), newest_ms)
-
-
-def view_of(state: Siblings, conflicts: Conflicts) -> ObjectView:
-    """The object with this state, in a bucket that resolves conflicts in this way."""
-    values = visible_values(state, conflicts)
-    exists = False
-    for _, value in values:
-        exists = exists or not value.deleted
-    return ObjectView(values, encode_context(state.context()), exists)
+def current_of(view: ObjectView) -> Current:
+    """What conditions are checked against: the one value, or all siblings together."""
+    if not view.exists:
+        return Current(False, "", 0)
+    if len(view.values) == 1:
+        dot, value = view.values[0]
+        return Current(True, vtag(dot), value.modified_at_ms)
+    newest_ms = max(value.modified_at_ms for _, value in view.values)
+    return Current(True, siblings_tag(view.context), newest_ms)
 
 
 def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -> Reply:
@@ -74,7 +44,7 @@ def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -
         form: `text/plain` for their tags, `multipart/mixed` for the whole values.
         boundary: between the parts of `multipart/mixed`.
     """
-    current = view.current
+    current = current_of(view)
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return Reply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))

@@ -5,46 +5,36 @@ import asyncio
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.api.large_reads import VALUE_BYTES, LargeReads
-from dynamo.core.buckets.properties import Properties
+from dynamo.api.api import Api
+from dynamo.api.objects import ConditionFailed, Trace
+from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
-from dynamo.core.siblings import Siblings
-from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
+from dynamo.http.paths import Target
 from dynamo.http.render import DRAWN_BITS, drawn, location
 from dynamo.http.reply import (
     CONFLICT,
     DELETED,
-    HTML,
     NOT_ACCEPTABLE,
     NOT_FOUND,
-    PLAIN,
     PRECONDITION_FAILED,
     VARY,
     Reply,
-    beyond_n,
     by_stand_ins,
     text,
-    unknown_type,
 )
 from dynamo.http.request import Headers, Request
-from dynamo.http.resources.object_view import ObjectView, lone_lines, siblings_reply, view_of
-from dynamo.http.routes import Target
+from dynamo.http.resources.object_view import current_of, lone_lines, siblings_reply
 from dynamo.http.value_headers import (
-    DESCRIBED_BYTES_MAX,
     IF_NOT_MODIFIED,
     Described,
     context_of,
     describe,
     is_media_type,
     links_of,
-    value_bytes,
 )
-from dynamo.node.node import Node
-from dynamo.node.requests.reads.read import ReadReport
-from dynamo.node.requests.tracing import Trace
 
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
 
@@ -73,10 +63,9 @@ def _storing(headers: Headers) -> _Storing:
 class ObjectWrites:
     """Stores and deletes objects."""
 
-    def __init__(self, node: Node, bodies: BodyReader, large: LargeReads) -> None:
-        self._node = node
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._api = api
         self._bodies = bodies
-        self._large = large
 
     async def store(
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
@@ -87,19 +76,15 @@ class ObjectWrites:
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
         context = context_of(headers)
-        properties = self._node.properties.of((target.bucket_type, target.bucket))
-        if properties is None:
-            return unknown_type(target.bucket_type)
-        try:
-            quorum = properties.write_quorum(wanted.asked)
-        except BadRequest as error:
-            return beyond_n(error, PLAIN)
+        api = self._api
+        # Riak refuses a wrong type or quorum before it looks at anything else.
+        api.buckets.properties(target.bucket_type, target.bucket).write_quorum(wanted.asked)
         if not storing.is_acceptable:
             return NOT_ACCEPTABLE
-        timeout_s = wanted.within_s(self._node.config.request_timeout_s)
+        timeout_s = wanted.within_s(api.config.request_timeout_s)
         if target.key and request.method in request.derived[_conditional_methods]:
             refusal, timeout_s = await self._check_conditions(
-                request, target, wanted, properties, timeout_s, trace
+                request, target, wanted, timeout_s, trace
             )
             if refusal is not None:
                 return refusal
@@ -113,29 +98,17 @@ class ObjectWrites:
             body, timeout_s = await self._body(request, wanted, timeout_s)
         if isinstance(body, Reply):
             return body
-        value = described.value(body, links, self._node.wall_ms())
-        object_bytes_max = self._node.config.object_bytes_max
-        may_be_too_large = described.indexes or len(body) > object_bytes_max - DESCRIBED_BYTES_MAX
-        if may_be_too_large and (size := value_bytes(value)) > object_bytes_max:
-            return text(413, f"an object has at most {object_bytes_max} bytes, got {size}\n")
         stored_at = target if target.key else replace(target, key=self._drawn().encode())
-        key = Key(stored_at.bucket_type, stored_at.bucket, stored_at.key)
-        if len(body) > VALUE_BYTES:
-            self._large.note(key)
-        written = await self._node.coordinator.put(
-            key,
-            value,
+        view = await api.objects.put(
+            Key(stored_at.bucket_type, stored_at.bucket, stored_at.key),
+            described.value(body, links, api.wall_ms()),
             context,
-            quorum,
-            properties.conflicts,
-            timeout_s=timeout_s,
-            return_state=wanted.return_body,
-            trace=trace,
+            wanted.asked,
+            timeout_s,
+            trace,
+            return_object=wanted.return_body,
         )
-        if written.state is None:
-            reply = storing.stored
-        else:
-            reply = self._stored(request, stored_at, view_of(written.state, properties.conflicts))
+        reply = storing.stored if view is None else self._stored(request, stored_at, view)
         if target.key:
             return reply
         return reply._replace(status=201, head=f"Location: {location(stored_at)}\r\n{reply.head}")
@@ -154,71 +127,42 @@ class ObjectWrites:
     ) -> Reply:
         """DELETE of an object."""
         context = context_of(request.headers)
-        properties = self._node.properties.of((target.bucket_type, target.bucket))
-        if properties is None:
-            return unknown_type(target.bucket_type)
-        try:
-            read_quorum, write_quorum = properties.delete_quorums(wanted.asked)
-        except BadRequest as error:
-            return beyond_n(error, HTML)
-        timeout_s = wanted.within_s(self._node.config.request_timeout_s)
+        api = self._api
+        api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(wanted.asked)
+        timeout_s = wanted.within_s(api.config.request_timeout_s)
         if request.method in request.derived[_conditional_methods]:
             refusal, timeout_s = await self._check_conditions(
-                request, target, wanted, properties, timeout_s, trace
+                request, target, wanted, timeout_s, trace
             )
             if refusal is not None:
                 return refusal
-        report = ReadReport()
-        deleted = await self._node.coordinator.delete(
-            Key(target.bucket_type, target.bucket, target.key),
-            context,
-            read_quorum,
-            write_quorum,
-            properties.conflicts,
-            timeout_s=timeout_s,
-            trace=trace,
-            report=report,
-        )
-        if deleted:
+        key = Key(target.bucket_type, target.bucket, target.key)
+        deleted = await api.objects.delete(key, context, wanted.asked, timeout_s, trace)
+        if deleted.was_there:
             return DELETED
-        return NOT_FOUND if report.primaries else by_stand_ins(NOT_FOUND)
+        return by_stand_ins(NOT_FOUND) if deleted.is_from_stand_ins else NOT_FOUND
 
     async def _check_conditions(
         self,
         request: Request,
         target: Target,
         wanted: Parameters,
-        properties: Properties,
         timeout_s: float,
         trace: Trace | None,
     ) -> tuple[Reply | None, float]:
-        """Read the object and check the conditions of a write.
+        """The refusal if a condition of a write does not hold, else None; and the seconds left."""
+        key, now_ms = Key(target.bucket_type, target.bucket, target.key), self._api.wall_ms
 
-        Returns:
-            The refusal if a condition does not hold, else None; and the time left in seconds.
-        """
-        clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + timeout_s
-        report = ReadReport()
-        state = await self._node.coordinator.get(
-            Key(target.bucket_type, target.bucket, target.key),
-            properties.read_quorum(wanted.asked),
-            timeout_s=timeout_s,
-            trace=trace,
-            report=report,
-        )
-        view = view_of(state, properties.conflicts)
-        refusal = None
-        if _is_modified(request, view, state):
-            refusal = CONFLICT
-        elif unmet(request.headers, view.current, now_ms=self._node.wall_ms(), reading=False):
-            refusal = PRECONDITION_FAILED
-        if refusal is not None and not report.primaries:
-            refusal = by_stand_ins(refusal)
-        remaining_s = deadline_s - clock_s()
-        if remaining_s <= 0:
-            raise DeadlineExceeded(definite=True)
-        return refusal, remaining_s
+        def holds(view: ObjectView) -> bool:
+            return not _is_modified(request, view) and not unmet(
+                request.headers, current_of(view), now_ms=now_ms(), reading=False
+            )
+
+        try:
+            return None, await self._api.objects.require(key, holds, wanted.asked, timeout_s, trace)
+        except ConditionFailed as failed:
+            refusal = CONFLICT if _is_modified(request, failed.view) else PRECONDITION_FAILED
+            return by_stand_ins(refusal) if failed.view.is_from_stand_ins else refusal, 0.0
 
     async def _body(
         self, request: Request, wanted: Parameters, timeout_s: float
@@ -233,7 +177,7 @@ class ObjectWrites:
         return body, max(deadline_s - clock_s(), 0.0)
 
     def _drawn(self) -> str:
-        return drawn(self._node.rng.getrandbits(DRAWN_BITS))
+        return drawn(self._api.random_bits(DRAWN_BITS))
 
 
 def _conditional_methods(headers: Headers) -> tuple[str, ...]:
@@ -243,15 +187,7 @@ def _conditional_methods(headers: Headers) -> tuple[str, ...]:
     return ("PUT",) if IF_NOT_MODIFIED in headers else ()
 
 
-def _is_modified(request: Request, view: ObjectView, state: Siblings) -> bool:
-    """Whether the header `X-Riak-If-Not-Modified` of a PUT names another version than the current.
-
-    A tombstone is a version, too.
-    """
-    if request.method != "PUT":
-        return False
-    expected = context_of(request.headers, IF_NOT_MODIFIED)
-    if expected is None:
-        return False
-    # Clients may still have a whole context from a release that did not shorten long ones.
-    return not (view.values and expected in (state.context(), state.seen()))
+def _is_modified(request: Request, view: ObjectView) -> bool:
+    """Whether the header `X-Riak-If-Not-Modified` of a PUT names another version."""
+    expected = context_of(request.headers, IF_NOT_MODIFIED) if request.method == "PUT" else None
+    return expected is not None and not view.is_version(expected)

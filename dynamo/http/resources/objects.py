@@ -11,18 +11,17 @@ has answered or failed, or when the request's time runs out.
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from dynamo.api.large_reads import LargeReads
+from dynamo.api.api import Api
+from dynamo.api.objects import Trace
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
+from dynamo.http.paths import Target
 from dynamo.http.reply import Reply, at_once, receipt_line, text
 from dynamo.http.request import Request
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
-from dynamo.node.requests.tracing import Trace
 
 _MISSING_CONTENT_TYPE = text(400, "Missing Content-Type request header")
 
@@ -33,11 +32,10 @@ Handle = Callable[[Request, Target, Parameters, Trace | None], Awaitable[Reply]]
 class Objects:
     """Handlers for the paths of objects."""
 
-    def __init__(self, node: Node, bodies: BodyReader) -> None:
-        self._node = node
-        large = LargeReads()
-        self._reads = ObjectReads(node, large)
-        self._writes = ObjectWrites(node, bodies, large)
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._api = api
+        self._reads = ObjectReads(api)
+        self._writes = ObjectWrites(api, bodies)
 
     def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """GET or HEAD of an object."""
@@ -67,8 +65,8 @@ class Objects:
     ) -> Reply:
         """Call `handle`, wait for the receipt, and add it to the answer or to the error."""
         clock_s = asyncio.get_running_loop().time
-        trace = Trace(self._node.stopwatch_s)
-        until_s = clock_s() + wanted.within_s(self._node.config.request_timeout_s)
+        trace = self._api.objects.new_trace()
+        until_s = clock_s() + wanted.within_s(self._api.config.request_timeout_s)
         try:
             reply = await handle(request, target, wanted, trace)
         except DynamoError as error:

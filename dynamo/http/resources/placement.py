@@ -2,19 +2,19 @@
 
 import msgspec
 
+from dynamo.api.api import Api
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import NotReady
+from dynamo.http.paths import Target
 from dynamo.http.reply import JSON, VARY, Reply
 from dynamo.http.request import Request
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 
 
 class PlacementReport:
     """The handler for the placement."""
 
-    def __init__(self, node: Node) -> None:
-        self._view = node.view
+    def __init__(self, api: Api) -> None:
+        self._view = api.node.view
 
     async def read(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the newest placement that this node knows. Asks no other node."""

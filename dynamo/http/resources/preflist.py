@@ -4,20 +4,20 @@ In Riak the replicas of a key lie in successive partitions. Here several nodes h
 partition of the key, so all entries have the same partition.
 """
 
+from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.http.negotiation import form_for
+from dynamo.http.paths import Target
 from dynamo.http.reply import NOT_ACCEPTABLE, Reply, unknown_type
 from dynamo.http.request import Request
 from dynamo.http.resources.buckets import json_reply
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 
 
 class Preflist:
     """The handler for preference lists."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, api: Api) -> None:
+        self._node = api.node
 
     async def read(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the primaries that can be reached, and of the stand-ins for the others."""

@@ -18,13 +18,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from dynamo.api.api import Api
 from dynamo.core.figures import Figure
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.reports.partitions import Comparison, comparison_of
+from dynamo.http.paths import Target
 from dynamo.http.reply import JSON, VARY, Reply, unknown_type
 from dynamo.http.request import Request
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 from dynamo.node.reports.report_requests import encode_report
 from dynamo.node.reports.shared import Shared
 
@@ -50,16 +50,16 @@ class ClusterReports:
     """Handlers for the reports about the whole cluster."""
 
     def __init__(
-        self, node: Node, figures: Sequence[Figure], own: Mapping[str, Callable[[], object]]
+        self, api: Api, figures: Sequence[Figure], own: Mapping[str, Callable[[], object]]
     ) -> None:
         """Offer to other nodes what only the HTTP interface knows.
 
         Args:
-            node: what is served.
+            api: what is served.
             figures: what the HTTP interface counts.
             own: this node's answers for `/admin/each`, by name.
         """
-        self._node = node
+        self._node = node = api.node
         reports = node.reports
         reports.recorder.watch(figures)
         makers: dict[str, Callable[[], Awaitable[object]]] = {
@@ -74,13 +74,13 @@ class ClusterReports:
             reports.inquiry.offers[name] = partial(_without_key, make)
             makers[f"each/{name}"] = partial(reports.inquiry.ask, name, dict[str, Any])
         self._shared = {
-            name.encode(): Shared(partial(_made, make), FRESH_S[name], reports.stamp)
+            name: Shared(partial(_made, make), FRESH_S[name], reports.stamp)
             for name, make in makers.items()
         }
 
-    async def read(self, request: Request, target: Target, query: str) -> Reply:
-        """GET of the report that `target.key` names."""
-        return await self._shared[target.key].get()
+    def shared(self, name: str) -> Callable[[Request, Target, str], Awaitable[Reply]]:
+        """The handler for GET of a report."""
+        return lambda request, target, query: self._shared[name].get()
 
     async def copies(self, request: Request, target: Target, query: str) -> Reply:
         """GET of all copies of a key."""

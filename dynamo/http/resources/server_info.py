@@ -3,20 +3,20 @@
 import json
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib.metadata import version
 from typing import Final
 
+from dynamo.api.api import Api
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.figures import Figure, named
 from dynamo.http.negotiation import form_for
-from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, Reply, page
+from dynamo.http.paths import Target
+from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, Reply, page
 from dynamo.http.request import Request
 from dynamo.http.resources.buckets import json_bytes
 from dynamo.http.resources.last_minute import LastMinute
 from dynamo.http.resources.machine import machine_figures
-from dynamo.http.routes import Target
-from dynamo.node.node import Node
 from dynamo.version import VERSION
 
 RIAK_VERSION = "3.0.16"
@@ -89,21 +89,28 @@ _VERSIONS: Final = {
 class ServerInfo:
     """Handlers for paths about the server."""
 
-    def __init__(self, node: Node, figures: Sequence[Figure]) -> None:
+    def __init__(
+        self, api: Api, figures: Sequence[Figure], description: Callable[[], bytes]
+    ) -> None:
         """Begin to count the last minute.
 
         Args:
-            node: what is served.
+            api: what is served.
             figures: what the HTTP interface counts.
+            description: makes the OpenAPI document.
         """
-        self._node = node
+        self._node = node = api.node
         self._figures = figures
         self._minute = LastMinute((*node.operations.figures, *figures), _RECENT)
         self._owned: tuple[Ring, str] | None = None
+        self._description = description
+        api.on_beat.append(self._minute.look)
 
-    def look(self, now_s: float) -> None:
-        """Sample the counts; to be called at least once a second."""
-        self._minute.look(now_s)
+    async def description(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of the description of this interface, in OpenAPI 3.1."""
+        if form_for(request.headers, ("application/json", "application/vnd.oai.openapi+json")):
+            return Reply(200, JSON + VARY, self._description())
+        return NOT_ACCEPTABLE
 
     async def root(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the list of resources. A browser that opens it is led to the console."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from dynamo.api.api import Api
 from dynamo.api.listener import Listener
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import StartupError
@@ -9,7 +10,6 @@ from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
 from dynamo.http.server.shedding import Shedding
-from dynamo.node.node import Node
 from dynamo.open_files import CLIENTS_MOST, Share
 
 
@@ -21,16 +21,16 @@ class HttpServer:
         connections: of clients.
     """
 
-    def __init__(self, node: Node, clients: Share = CLIENTS_MOST) -> None:
+    def __init__(self, api: Api, clients: Share = CLIENTS_MOST) -> None:
         """Called on the running loop; `start` listens.
 
         Args:
-            node: what is served.
+            api: what is served.
             clients: how many may connect.
         """
-        self._address = node.config.http_address
+        self._address = api.config.http_address
         self._clients = clients
-        self.dispatcher = Dispatcher(node, self._own_figures())
+        self.dispatcher = Dispatcher(api, self._own_figures())
         self.connections = Clients(clients.connections_max)
         self._shedding = Shedding(self.dispatcher)
         self._listener = Listener(self._connection, clients.backlog)
@@ -71,7 +71,6 @@ class HttpServer:
         except OSError as error:
             reason = error.strerror or error
             raise StartupError(f"cannot listen on {address} for HTTP: {reason}") from error
-        self.dispatcher.start()
 
     @property
     def port(self) -> int:

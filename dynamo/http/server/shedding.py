@@ -9,7 +9,7 @@ import re
 from typing import Final
 
 from dynamo.http.dispatcher import Dispatcher
-from dynamo.http.routes import DATA_PATHS
+from dynamo.http.paths import DATA_PATHS
 from dynamo.http.server.sender import encoded
 
 HEAD_BYTES_MAX: Final = 2048

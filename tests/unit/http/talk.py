@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
+from dynamo.api.api import Api
 from dynamo.http.server.server import HttpServer
 
 PLAIN = {"Content-Type": "text/plain"}
@@ -91,12 +92,15 @@ async def connected(server):
 @asynccontextmanager
 async def serving(node, **how):
     """The HTTP interface of `node`, on a port of its own."""
-    server = HttpServer(node, **how)
+    api = Api(node)
+    api.start()
+    server = HttpServer(api, **how)
     await server.start()
     try:
         yield server
     finally:
         await server.stop()
+        api.stop()
 
 
 @asynccontextmanager

@@ -7,46 +7,11 @@ import pytest
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.http.browser_guard import hosts_of, refusal
-from dynamo.http.routes import Resource
+from dynamo.http.routes.table import ROUTES
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import PLAIN, connected, serving
 
 HERE = "127.0.0.1:8098"
-
-PATHS = {
-    Resource.ROOT: "/",
-    Resource.PING: "/ping",
-    Resource.STATS: "/stats",
-    Resource.METRICS: "/metrics",
-    Resource.DESCRIPTION: "/openapi.json",
-    Resource.OBJECT: "/buckets/b/keys/k",
-    Resource.PREFLIST: "/buckets/b/keys/k/preflist",
-    Resource.KEYS: "/buckets/b/keys",
-    Resource.BUCKETS: "/buckets",
-    Resource.OLD_BUCKET: "/riak/b",
-    Resource.BUCKET_PROPERTIES: "/buckets/b/props",
-    Resource.TYPE_PROPERTIES: "/types/multi/props",
-    Resource.ADMIN_REPORT: "/admin/health",
-    Resource.ADMIN_COPIES: "/admin/copies/b/k",
-    Resource.ADMIN_ME: "/admin/me",
-    Resource.ADMIN_MEMBERS: "/admin/members",
-    Resource.ADMIN_MEMBER: "/admin/members/n3",
-    Resource.ADMIN_PLACEMENT: "/admin/placement",
-    Resource.ADMIN_CLUSTER: "/admin/cluster",
-    Resource.ADMIN_CLUSTER_PLANS: "/admin/cluster/plans",
-    Resource.ADMIN_CLUSTER_COMMIT: "/admin/cluster/commit",
-    Resource.ADMIN_CLUSTER_ABORT: "/admin/cluster/abort",
-    Resource.ADMIN_RING: "/admin/ring",
-    Resource.ADMIN_LOCATE: "/admin/locate/b/k",
-    Resource.ADMIN_LOCAL: "/admin/local/b/k",
-    Resource.ADMIN_HINTS: "/admin/hints",
-    Resource.ADMIN_HINTS_WAIT: "/admin/hints/wait",
-    Resource.ADMIN_DIVERGENCE: "/admin/divergence",
-    Resource.ADMIN_TOMBSTONES: "/admin/tombstones",
-    Resource.ADMIN_BUCKET_TYPES: "/admin/bucket-types",
-    Resource.ADMIN_BUCKET_TYPE: "/admin/bucket-types/new",
-    Resource.ADMIN_BUCKET_TYPE_ACTIVATE: "/admin/bucket-types/asleep/activate",
-}
 
 
 def config(http_host="127.0.0.1", **settings):
@@ -136,10 +101,14 @@ async def test_no_route_and_no_method_answers_a_page_of_another_site(header):
         serving(node) as server,
         connected(server) as talk,
     ):
-        for resource in set(Resource) - {Resource.CONSOLE, Resource.CONSOLE_FILE}:  # static files
+        for path in sorted(
+            {route.path for route in ROUTES if not route.path.startswith("/console")}
+        ):
             statuses = set()
             for method in ("GET", "HEAD", "PUT", "POST", "DELETE"):
-                told = await talk.ask(method, PATHS[resource], {**PLAIN, name: text}, b"{}")
+                told = await talk.ask(
+                    method, path.replace("{", "").replace("}", ""), {**PLAIN, name: text}, b"{}"
+                )
                 assert "access-control-allow-origin" not in told.headers
                 statuses.add(told.status)
-            assert 403 in statuses <= {403, 405}, PATHS[resource]
+            assert 403 in statuses <= {403, 405}, path

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.errors import BadRequest
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters, parse_query
-from dynamo.http.routes import Target
+from dynamo.http.paths import Target
 
 HERE = Target(bucket=b"b", key=b"k")
 A_COUNT = (

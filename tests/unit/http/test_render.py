@@ -10,6 +10,7 @@ from dynamo.client.headers import read_value, write_headers
 from dynamo.client.multipart import split_parts
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
+from dynamo.http.paths import Style, Target
 from dynamo.http.render import (
     base62,
     http_date,
@@ -21,7 +22,6 @@ from dynamo.http.render import (
     value_lines,
     vtag,
 )
-from dynamo.http.routes import Style, Target
 
 A = Dot(Actor(b"actor__a"), 1)
 B = Dot(Actor(b"actor__b"), 1)

@@ -1,70 +1,79 @@
+import re
 from urllib.parse import quote, quote_plus
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from dynamo.http.paths import Paths, Style, Target, decode
 from dynamo.http.render import location
-from dynamo.http.routes import Resource, Style, Target, decode, resolve
+from dynamo.http.routes.table import ROUTES
 
 OLD, BUCKETS, TYPES = Style.OLD, Style.BUCKETS, Style.TYPES
+
+# For each path its first operation, without the style in its name.
+resolve = Paths({r.path: re.sub("Old|Typed|WholePath", "", r.name) for r in ROUTES[::-1]}).resolve
 
 
 @pytest.mark.parametrize(
     ("path", "resource", "target"),
     [
-        ("/", Resource.ROOT, Target()),
-        ("", Resource.ROOT, Target()),
-        ("/ping", Resource.PING, Target()),
-        ("//ping//", Resource.PING, Target()),
-        ("/stats", Resource.STATS, Target()),
-        ("/buckets", Resource.BUCKETS, Target()),
-        ("/riak", Resource.BUCKETS, Target(OLD)),
-        ("/types/t/buckets", Resource.BUCKETS, Target(TYPES, b"t")),
-        ("/buckets/b/keys", Resource.KEYS, Target(bucket=b"b")),
-        ("/types/t/buckets/b/keys/", Resource.KEYS, Target(TYPES, b"t", b"b")),
-        ("/buckets/b/props", Resource.BUCKET_PROPERTIES, Target(bucket=b"b")),
-        ("/types/t/buckets/b/props", Resource.BUCKET_PROPERTIES, Target(TYPES, b"t", b"b")),
-        ("/types/t/props", Resource.TYPE_PROPERTIES, Target(TYPES, b"t")),
-        ("/riak/b", Resource.OLD_BUCKET, Target(OLD, bucket=b"b")),
-        ("/riak/b/k", Resource.OBJECT, Target(OLD, bucket=b"b", key=b"k")),
-        ("/buckets/b/keys/k", Resource.OBJECT, Target(bucket=b"b", key=b"k")),
-        ("/buckets//b/keys//k", Resource.OBJECT, Target(bucket=b"b", key=b"k")),
-        ("/types/t/buckets/b/keys/k", Resource.OBJECT, Target(TYPES, b"t", b"b", b"k")),
-        ("/buckets/keys/keys/keys", Resource.OBJECT, Target(bucket=b"keys", key=b"keys")),
-        ("/buckets/b/keys/k/preflist", Resource.PREFLIST, Target(bucket=b"b", key=b"k")),
-        ("/types/t/buckets/b/keys/k/preflist/", Resource.PREFLIST, Target(TYPES, b"t", b"b", b"k")),
-        ("/buckets/b/keys/preflist", Resource.OBJECT, Target(bucket=b"b", key=b"preflist")),
-        ("/buckets/a%2Fb/keys/c%2fd", Resource.OBJECT, Target(bucket=b"a/b", key=b"c/d")),
-        ("/buckets/b/keys/a+b%20c", Resource.OBJECT, Target(bucket=b"b", key=b"a b c")),
-        ("/buckets/b/keys/a%zz%4", Resource.OBJECT, Target(bucket=b"b", key=b"a%zz%4")),
-        ("/buckets/b/keys/%ff%00", Resource.OBJECT, Target(bucket=b"b", key=b"\xff\0")),
-        ("/buckets/b/keys/..", Resource.OBJECT, Target(bucket=b"b", key=b"..")),
-        ("http://host:1/ping", Resource.PING, Target()),
-        ("HTTPS://host/buckets/b/keys/k", Resource.OBJECT, Target(bucket=b"b", key=b"k")),
-        ("/admin/members", Resource.ADMIN_MEMBERS, Target()),
-        ("/admin/ring", Resource.ADMIN_RING, Target()),
-        ("/admin/divergence", Resource.ADMIN_DIVERGENCE, Target()),
-        ("/admin/tombstones", Resource.ADMIN_TOMBSTONES, Target()),
-        ("/admin/bucket-types", Resource.ADMIN_BUCKET_TYPES, Target()),
-        ("/admin/bucket-types/t%2F", Resource.ADMIN_BUCKET_TYPE, Target(TYPES, b"t/")),
+        ("/", "listResources", Target()),
+        ("", "listResources", Target()),
+        ("/ping", "ping", Target()),
+        ("//ping//", "ping", Target()),
+        ("/stats", "readStats", Target()),
+        ("/buckets", "listBuckets", Target()),
+        ("/riak", "listBuckets", Target(OLD)),
+        ("/types/t/buckets", "listBuckets", Target(TYPES, b"t")),
+        ("/buckets/b/keys", "listKeys", Target(bucket=b"b")),
+        ("/types/t/buckets/b/keys/", "listKeys", Target(TYPES, b"t", b"b")),
+        ("/buckets/b/props", "readBucketProperties", Target(bucket=b"b")),
+        ("/types/t/buckets/b/props", "readBucketProperties", Target(TYPES, b"t", b"b")),
+        ("/types/t/props", "readTypeProperties", Target(TYPES, b"t")),
+        ("/riak/b", "readBucket", Target(OLD, bucket=b"b")),
+        ("/riak/b/k", "readObject", Target(OLD, bucket=b"b", key=b"k")),
+        ("/buckets/b/keys/k", "readObject", Target(bucket=b"b", key=b"k")),
+        ("/buckets//b/keys//k", "readObject", Target(bucket=b"b", key=b"k")),
+        ("/types/t/buckets/b/keys/k", "readObject", Target(TYPES, b"t", b"b", b"k")),
+        ("/buckets/keys/keys/keys", "readObject", Target(bucket=b"keys", key=b"keys")),
+        ("/buckets/b/keys/k/preflist", "readPreferenceList", Target(bucket=b"b", key=b"k")),
+        (
+            "/types/t/buckets/b/keys/k/preflist/",
+            "readPreferenceList",
+            Target(TYPES, b"t", b"b", b"k"),
+        ),
+        ("/buckets/b/keys/preflist", "readObject", Target(bucket=b"b", key=b"preflist")),
+        ("/buckets/a%2Fb/keys/c%2fd", "readObject", Target(bucket=b"a/b", key=b"c/d")),
+        ("/buckets/b/keys/a+b%20c", "readObject", Target(bucket=b"b", key=b"a b c")),
+        ("/buckets/b/keys/a%zz%4", "readObject", Target(bucket=b"b", key=b"a%zz%4")),
+        ("/buckets/b/keys/%ff%00", "readObject", Target(bucket=b"b", key=b"\xff\0")),
+        ("/buckets/b/keys/..", "readObject", Target(bucket=b"b", key=b"..")),
+        ("http://host:1/ping", "ping", Target()),
+        ("HTTPS://host/buckets/b/keys/k", "readObject", Target(bucket=b"b", key=b"k")),
+        ("/admin/members", "readMembers", Target()),
+        ("/admin/ring", "readRing", Target()),
+        ("/admin/divergence", "readDivergence", Target()),
+        ("/admin/tombstones", "readTombstones", Target()),
+        ("/admin/bucket-types", "listTypes", Target()),
+        ("/admin/bucket-types/t%2F", "readTypeStatus", Target(TYPES, b"t/")),
         (
             "/admin/bucket-types/t/activate",
-            Resource.ADMIN_BUCKET_TYPE_ACTIVATE,
+            "activateType",
             Target(TYPES, b"t"),
         ),
-        ("/admin/hints", Resource.ADMIN_HINTS, Target()),
-        ("/admin/hints/wait", Resource.ADMIN_HINTS_WAIT, Target()),
-        ("/admin/locate/b/k", Resource.ADMIN_LOCATE, Target(bucket=b"b", key=b"k")),
-        ("/admin/local/t/b/k", Resource.ADMIN_LOCAL, Target(TYPES, b"t", b"b", b"k")),
+        ("/admin/hints", "readHints", Target()),
+        ("/admin/hints/wait", "waitForHints", Target()),
+        ("/admin/locate/b/k", "locate", Target(bucket=b"b", key=b"k")),
+        ("/admin/local/t/b/k", "readLocal", Target(TYPES, b"t", b"b", b"k")),
         (
             "/admin/local/buckets/b/keys/k",
-            Resource.ADMIN_LOCAL,
+            "readLocal",
             Target(bucket=b"b", key=b"k"),
         ),
         (
             "/admin/locate/types/t/buckets/b/keys/k",
-            Resource.ADMIN_LOCATE,
+            "locate",
             Target(TYPES, b"t", b"b", b"k"),
         ),
     ],
@@ -113,7 +122,7 @@ def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
     if style is not TYPES:
         bucket_type = b"default"
     target = Target(style, bucket_type, bucket, key)
-    assert resolve(location(target)) == (Resource.OBJECT, target)
+    assert resolve(location(target)) == ("readObject", target)
 
 
 @given(name=st.binary(max_size=30))

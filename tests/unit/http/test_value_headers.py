@@ -10,7 +10,7 @@ from multidict import CIMultiDict
 from dynamo.core.codec import encode_context
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest
-from dynamo.http.routes import Style, Target
+from dynamo.http.paths import Style, Target
 from dynamo.http.value_headers import context_of, describe, indexes_of, is_media_type, links_of
 
 HERE = Target(bucket=b"b", key=b"k")

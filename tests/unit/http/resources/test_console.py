@@ -4,7 +4,7 @@ import pytest
 from jsonschema_rs import validator_for
 
 from dynamo.core.reports.key_copies import EXCERPT_BYTES_MAX
-from dynamo.http.openapi.document import document_bytes
+from dynamo.http.description import document_bytes
 from dynamo.http.resources.reports import FRESH_S
 
 DOCUMENT = json.loads(document_bytes("1"))

@@ -12,7 +12,6 @@ from prometheus_client.parser import text_string_to_metric_families as text_fami
 
 from dynamo.core.figures import Buckets, Count, Gauge, Histogram
 from dynamo.http.resources.metrics import Metrics
-from dynamo.http.routes import Resource, Target, resolve
 from dynamo.node.stats import Counters, Stats
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import talking
@@ -39,10 +38,6 @@ def _only(figure):
 
 def _samples(metric):
     return {(sample.name, sample.labels.get("le", "")): sample.value for sample in metric.samples}
-
-
-def test_the_path_is_known():
-    assert resolve("/metrics") == (Resource.METRICS, Target())
 
 
 async def test_every_count_is_in_metrics_with_its_help_and_in_stats(node, talk):

@@ -1,7 +1,7 @@
 import asyncio
 import json
 
-from dynamo.http import dispatcher
+from dynamo.api import api
 from dynamo.http.resources.last_minute import LastMinute
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import talking
@@ -63,6 +63,6 @@ async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node
 async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
     looked = asyncio.Event()
     monkeypatch.setattr(LastMinute, "look", lambda self, now_s: looked.set())
-    monkeypatch.setattr(dispatcher, "BEAT_S", 0.001)
+    monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node), asyncio.timeout(10):
         await looked.wait()

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dynamo.http import dispatcher
+from dynamo.api import api
 from dynamo.http.server import connection as connection_module
 from dynamo.open_files import CLIENTS_MOST, Share
 from tests.unit.http.nodes import HeldReads, running, until
@@ -60,7 +60,7 @@ class Busy:
 @asynccontextmanager
 async def busy(monkeypatch, *, limit, clients=CLIENTS_MOST):
     """A server that takes `limit` requests at once."""
-    monkeypatch.setattr(dispatcher, "BEAT_S", 3600.0)  # the limit stays as the test sets it
+    monkeypatch.setattr(api, "BEAT_S", 3600.0)  # the limit stays as the test sets it
     monkeypatch.setattr(connection_module, "UNREAD_S_MAX", 600.0)  # a refused body may come late
     monkeypatch.setattr(connection_module, "HALF_CLOSED_S_MAX", 0.01)
     async with running() as node, serving(node, clients=clients) as server:

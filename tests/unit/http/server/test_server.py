@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from dynamo.api.api import Api
 from dynamo.core.figures import named
 from dynamo.errors import StartupError
 from dynamo.http.flow import bodies
@@ -338,11 +339,11 @@ async def test_a_taken_port_is_named():
         port = taken.getsockname()[1]
         async with running(http_port=port) as node:
             with pytest.raises(StartupError, match=f"127.0.0.1:{port}"):
-                await HttpServer(node).start()
+                await HttpServer(Api(node)).start()
 
 
 async def test_a_server_that_never_started_can_be_stopped(node):
-    await HttpServer(node).stop()
+    await HttpServer(Api(node)).stop()
 
 
 async def test_a_request_at_work_ends_before_the_server_stops(node, monkeypatch):

@@ -106,8 +106,22 @@ def test_a_fresh_file_system_and_a_first_start_cut_off_are_empty(tmp_path):
 def test_a_newer_format_is_refused(tmp_path):
     opened(tmp_path).close()
     file = tmp_path / "format.json"
-    file.write_text(json.dumps({**json.loads(file.read_text()), "format": FORMAT_VERSION + 1}))
-    assert str(FORMAT_VERSION + 1) in refusal(tmp_path)
+    file.write_text(json.dumps({**json.loads(file.read_text()), "format": 99}))
+    assert "99" in refusal(tmp_path)
+
+
+def test_a_directory_keeps_the_format_of_the_last_release_until_its_level_is_raised(tmp_path):
+    def started():
+        directory = opened(tmp_path)
+        directory.migrate(map_bytes_max=2**24)
+        directory.close()
+        return directory, json.loads((tmp_path / "format.json").read_text())["format"]
+
+    directory, version = started()
+    assert (directory.level, version) == (1, 6)
+    directory.raise_level(2)
+    directory, version = started()
+    assert (directory.level, version) == (2, 7)
 
 
 def of_format(path, version):

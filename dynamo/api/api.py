@@ -1,0 +1,82 @@
+"""What a client may ask of a node. Each door (a protocol) parses, calls this, and renders.
+
+A rule that is here holds at every door, and the simulation reaches it without one.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.api.admission import BEAT_S, Admission
+from dynamo.api.buckets import Buckets
+from dynamo.api.cluster import Cluster
+from dynamo.api.large_answers import LargeAnswers
+from dynamo.api.objects import Objects
+from dynamo.node.node import Node
+
+_LARGEST_AT_ONCE_MIN: Final = 4
+"""The memory limit holds at least this many objects of the largest size."""
+
+
+class Api:
+    """The interface of one node for all its doors.
+
+    Attributes:
+        objects: reads and writes.
+        buckets: properties, types and lists.
+        cluster: changes of the members and of the level.
+        admission: how many requests may be in flight, at all doors together.
+        memory_bytes_max: for the values that arrive, and as much for large answers.
+        large_answers: the answers that clients have not read yet.
+        config: the node's settings.
+        random_bits: its source of randomness.
+        on_beat: called several times a second with the loop's time.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+        self.config = config = node.config
+        self.random_bits = node.rng.getrandbits
+        self.buckets = Buckets(node)
+        self.objects = Objects(node, self.buckets)
+        self.cluster = Cluster(node)
+        self.admission = Admission(
+            in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
+        )
+        self.memory_bytes_max = max(
+            config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
+        )
+        self.large_answers = LargeAnswers(self.memory_bytes_max)
+        self.on_beat: list[Callable[[float], None]] = []
+        self._beat: asyncio.TimerHandle | None = None
+
+    @property
+    def serving(self) -> bool:
+        """Whether the node accepts requests for data."""
+        return self.node.serving
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the node's placement."""
+        return self.node.view.ring.epoch
+
+    def wall_ms(self) -> int:
+        """The node's wall clock."""
+        return self.node.wall_ms()
+
+    def start(self) -> None:
+        """Begin to measure how late the event loop runs, which admission goes by."""
+        loop = asyncio.get_running_loop()
+        self._beat = loop.call_later(BEAT_S, self._on_beat, loop.time())
+
+    def stop(self) -> None:
+        """End what `start` began."""
+        if self._beat is not None:
+            self._beat.cancel()
+
+    def _on_beat(self, since_s: float) -> None:
+        now_s = asyncio.get_running_loop().time()
+        self.start()
+        self.admission.beat(now_s - since_s)
+        for beaten in self.on_beat:
+            beaten(now_s)

@@ -1,0 +1,65 @@
+"""Buckets and bucket types: their properties, and lists of what they hold."""
+
+from collections.abc import AsyncIterator, Mapping
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.errors import UnknownBucketType
+from dynamo.node.node import Node
+
+
+class Buckets:
+    """Requests about buckets. A bucket with an empty name stands for its type.
+
+    Attributes:
+        types: lists, creates and activates bucket types.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.types = node.bucket_types
+        self._book = node.properties
+        self._changes = node.bucket_properties
+        self._listing = node.listing
+
+    def exists(self, bucket: Bucket) -> bool:
+        """Whether the type of a bucket is active."""
+        return self._book.of(bucket) is not None
+
+    def properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
+        """The properties of a bucket.
+
+        Raises:
+            UnknownBucketType: its type is not active.
+        """
+        properties = self._book.of((bucket_type, bucket))
+        if properties is None:
+            raise UnknownBucketType(bucket_type)
+        return properties
+
+    async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> Mapping[str, object]:
+        """Change all of these properties, or none. Returns the reasons for those it refuses."""
+        reasons = self._book.refused(bucket, changes)
+        if not reasons:
+            await self._changes.change(bucket, changes)
+        return reasons
+
+    async def reset(self, bucket: Bucket) -> None:
+        """Give a bucket the properties of its type again."""
+        await self._changes.reset(bucket)
+
+    def keys(self, bucket: Bucket, timeout_s: float) -> AsyncIterator[list[bytes]]:
+        """The keys of a bucket, in pages.
+
+        Raises:
+            BadRequest: the bucket's name is too long; at once, not with the first page.
+        """
+        properties = self.properties(*bucket)
+        encode_bucket(bucket)
+        quorum = properties.read_quorum()
+        return self._listing.keys(bucket, quorum, properties.conflicts, timeout_s=timeout_s)
+
+    def names(self, bucket_type: bytes, timeout_s: float) -> AsyncIterator[list[bytes]]:
+        """The buckets of a type that have keys, in pages."""
+        properties = self.properties(bucket_type, b"")
+        quorum = properties.read_quorum()
+        return self._listing.buckets(bucket_type, quorum, properties.conflicts, timeout_s=timeout_s)

@@ -1,0 +1,29 @@
+"""Changes of a cluster: of its members, and of its level."""
+
+from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.node.node import Node
+
+
+class Cluster:
+    """What an operator changes.
+
+    Attributes:
+        plans: previews, begins and gives up changes of the members.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self.plans = node.plans
+        self._view = node.view
+        self._upgrade = node.upgrade
+
+    async def check_upgrade(self) -> UpgradeStatus:
+        """What an upgrade would meet now. Changes nothing."""
+        level, level_max = self._view.level, self._upgrade.level_max
+        obstacles = await self._upgrade.obstacles() if level < level_max else {}
+        named = {str(node): reason for node, reason in obstacles.items()}
+        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=[])
+
+    async def upgrade(self) -> UpgradeStatus:
+        """Raise the level; for errors see `Upgrade.run`."""
+        await self._upgrade.run()
+        return await self.check_upgrade()

@@ -1,0 +1,179 @@
+"""Reads, writes and deletes of objects: quorums from properties, limits, conditions.
+
+Arguments that all requests have:
+
+    asked        the parts of the quorum that the client chose; the bucket gives the others
+    timeout_s    for the whole request
+    trace        from `new_trace`, if the client wants a receipt
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dynamo.api.buckets import Buckets
+from dynamo.api.large_reads import VALUE_BYTES, LargeReads
+from dynamo.api.views import ObjectView, view_of
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.ids import Key
+from dynamo.core.siblings import Context
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge
+from dynamo.node.node import Node
+from dynamo.node.requests.reads.read import ReadReport
+from dynamo.node.requests.tracing import Trace as Trace
+
+_ENTRY_BYTES: Final = 4  # about what the encoding of a value adds to each text
+
+Condition = Callable[[ObjectView], bool]
+"""Whether a write may be made to this object. Checked by a read before the write, so it is no
+compare-and-swap: two writes can pass it at the same time, and then become siblings."""
+
+
+class ConditionFailed(BadRequest):
+    """The condition of a write does not hold for the object in `view`."""
+
+    def __init__(self, view: ObjectView) -> None:
+        super().__init__("the condition does not hold")
+        self.view = view
+
+
+class Deleted(NamedTuple):
+    """The result of a delete.
+
+    Attributes:
+        was_there: False if no context was given and no value found; nothing is stored then.
+        is_from_stand_ins: no primary has answered that read.
+    """
+
+    was_there: bool
+    is_from_stand_ins: bool
+
+
+class Objects:
+    """Requests for single objects.
+
+    All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
+    """
+
+    def __init__(self, node: Node, buckets: Buckets) -> None:
+        self._coordinator = node.coordinator
+        self._properties = buckets.properties
+        self._stopwatch_s = node.stopwatch_s
+        self._bytes_max = node.config.object_bytes_max
+        self._large = LargeReads()
+
+    def new_trace(self) -> Trace:
+        """A record of what the replicas answer, from which a receipt is made."""
+        return Trace(self._stopwatch_s)
+
+    async def get(
+        self, key: Key, asked: RequestOptions, timeout_s: float, trace: Trace | None = None
+    ) -> ObjectView:
+        """Read an object.
+
+        Raises:
+            Overloaded: too many large values are being read.
+        """
+        properties = self._properties(key.bucket_type, key.bucket)
+        quorum, report, get = properties.read_quorum(asked), ReadReport(), self._coordinator.get
+        if self._large.expects(key):
+            async with self._large.turn():
+                state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
+        else:
+            state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
+        view = view_of(state, properties.conflicts, by_stand_ins=not report.primaries)
+        if view.values and len(view.values[0][1].body) > VALUE_BYTES:
+            self._large.note(key)
+        return view
+
+    async def require(
+        self,
+        key: Key,
+        condition: Condition,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+    ) -> float:
+        """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
+
+        It is a step of its own, so that a door need not take in a value that will be refused.
+
+        Raises:
+            ConditionFailed: it does not hold.
+        """
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + timeout_s
+        view = await self.get(key, asked, timeout_s, trace)
+        remaining_s = deadline_s - clock_s()
+        if remaining_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        if not condition(view):
+            raise ConditionFailed(view)
+        return remaining_s
+
+    async def put(
+        self,
+        key: Key,
+        value: Value,
+        context: Context | None,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+        *,
+        return_object: bool = False,
+    ) -> ObjectView | None:
+        """Store a value, which replaces what `context` covers. Returns the object if asked to.
+
+        Raises:
+            ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
+        """
+        properties = self._properties(key.bucket_type, key.bucket)
+        quorum = properties.write_quorum(asked)
+        if (size_bytes := value_bytes(value)) > self._bytes_max:
+            raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
+        if len(value.body) > VALUE_BYTES:
+            self._large.note(key)
+        written = await self._coordinator.put(
+            key,
+            value,
+            context,
+            quorum,
+            properties.conflicts,
+            timeout_s=timeout_s,
+            return_state=return_object,
+            trace=trace,
+        )
+        return None if written.state is None else view_of(written.state, properties.conflicts)
+
+    async def delete(
+        self,
+        key: Key,
+        context: Context | None,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+    ) -> Deleted:
+        """Delete what `context` covers, or without it what a read finds."""
+        properties, report = self._properties(key.bucket_type, key.bucket), ReadReport()
+        was_there = await self._coordinator.delete(
+            key,
+            context,
+            *properties.delete_quorums(asked),
+            properties.conflicts,
+            timeout_s=timeout_s,
+            trace=trace,
+            report=report,
+        )
+        return Deleted(was_there, not (was_there or report.primaries))
+
+
+def value_bytes(value: Value) -> int:
+    """The size of a value as it is stored, body and metadata, to within a few bytes."""
+    size_bytes = len(value.body) + len(value.content_type) + len(value.content_encoding)
+    if not (value.meta or value.indexes or value.links):
+        return size_bytes + 2 * _ENTRY_BYTES
+    texts = [text for entry in (*value.meta, *value.indexes) for text in entry]
+    size_bytes += sum([len(text.encode("utf-8", "surrogateescape")) for text in texts])
+    size_bytes += sum([len(name) for link in value.links for name in link])
+    return size_bytes + _ENTRY_BYTES * (2 + len(texts) + 3 * len(value.links))

@@ -1,1 +1,0 @@
-"""The operations of each path: one file for each subject."""

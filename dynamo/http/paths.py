@@ -1,0 +1,131 @@
+"""Matches the path of a request with templates, and decodes the names in it. Pure.
+
+A path is split at slashes, empty parts are dropped, and then each part is decoded. So `%2F` is a
+slash within a name, and doubled or trailing slashes are ignored. Names are bytes.
+"""
+
+import enum
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final, Generic, TypeVar
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+
+DATA_PATHS: Final = ("/buckets", "/types", "/riak")
+"""How the paths of data begin. An overloaded node still answers the others (`/ping`, `/stats`,
+`/metrics`, `/admin`): operators need them then, and they cost little."""
+
+
+class Style(enum.IntEnum):
+    """The three styles of paths. Paths in an answer have the style of the request's path."""
+
+    OLD = enum.auto()
+    BUCKETS = enum.auto()
+    TYPES = enum.auto()
+
+
+class Target(msgspec.Struct, frozen=True):
+    """The names in a path; those that it lacks are empty."""
+
+    style: Style = Style.BUCKETS
+    bucket_type: bytes = DEFAULT_BUCKET_TYPE
+    bucket: bytes = b""
+    key: bytes = b""
+
+
+_FIELDS: Final = {
+    "{bucket_type}": "bucket_type",
+    "{bucket}": "bucket",
+    "{key}": "key",
+    "{node}": "key",
+    "{folder}": "bucket",
+    "{file}": "key",
+}
+"""The names that a template may have, and where each is found in a `Target`."""
+
+_CACHED_CHARS_MAX: Final = 512
+
+_T = TypeVar("_T")
+
+
+class Paths(Generic[_T]):
+    """Finds what belongs to the template that a path fits, such as `/buckets/{bucket}/props`."""
+
+    def __init__(self, templates: Mapping[str, _T]) -> None:
+        self._templates = [(path.split("/")[1:], found) for path, found in templates.items()]
+        self._templates.sort(key=lambda entry: [part in _FIELDS for part in entry[0]])
+        # All keys of a bucket have one parent, which is so matched and decoded only once.
+        self._cached_below = lru_cache(maxsize=1024)(self._below)
+
+    def resolve(self, path: str) -> tuple[_T, Target] | None:
+        """What belongs to a path, and the names in it; None if no template fits.
+
+        Args:
+            path: as it was sent, without the query.
+        """
+        if not path.startswith("/"):
+            path = _without_authority(path)
+        parent, _, last = path.rstrip("/").rpartition("/")
+        below = self._cached_below if len(parent) <= _CACHED_CHARS_MAX else self._below
+        for part, found, target in below(parent):
+            if part == "{key}":
+                return found, Target(target.style, target.bucket_type, target.bucket, decode(last))
+            if part in _FIELDS:
+                return found, replace(target, **{_FIELDS[part]: decode(last)})
+            if part == last:
+                return found, target
+        return None
+
+    def _below(self, parent: str) -> list[tuple[str, _T, Target]]:
+        """The templates with one part more than a path: that part, and the names so far."""
+        given = [part for part in parent.split("/") if part]
+        fitting = []
+        for parts, found in self._templates:
+            if len(parts) != len(given) + 1:
+                continue
+            pairs = [*zip(parts, given, strict=False)]
+            if all(part in _FIELDS or part == word for part, word in pairs):
+                names = {_FIELDS[part]: decode(word) for part, word in pairs if part in _FIELDS}
+                fitting.append((parts[-1], found, Target(_style_of(parts), **names)))
+        return fitting
+
+
+def _style_of(parts: list[str]) -> Style:
+    if parts[0] == "riak":
+        return Style.OLD
+    return Style.TYPES if "{bucket_type}" in parts else Style.BUCKETS
+
+
+def split_query(raw_path: str) -> tuple[str, str]:
+    """The path and the query of a request, without a fragment."""
+    if "?" not in raw_path and "#" not in raw_path:
+        return raw_path, ""
+    path, _, query = raw_path.partition("#")[0].partition("?")
+    return path, query
+
+
+def is_data_path(raw_path: str) -> bool:
+    """Whether a request is for data, in any spelling that `Paths` accepts."""
+    path = raw_path if raw_path.startswith("/") else _without_authority(raw_path)
+    return f"/{path.lstrip('/')}".startswith(DATA_PATHS)
+
+
+def decode(part: str) -> bytes:
+    """A part of a path as bytes: `%XX` is decoded, `+` is a space; malformed `%` are kept."""
+    if "+" in part:
+        part = part.replace("+", " ")
+    if "%" in part:
+        return unquote_to_bytes(part.encode("utf-8", "surrogateescape"))
+    return part.encode("utf-8", "surrogateescape")
+
+
+def _without_authority(path: str) -> str:
+    """The path without scheme and host, which requests through a proxy have."""
+    scheme, separator, rest = path.partition("://")
+    if separator and scheme.lower() in ("http", "https"):
+        return "/" + rest.partition("/")[2]
+    return "/" + path

@@ -1,0 +1,62 @@
+"""The handlers of one node, from which each route picks its own."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from dynamo.api.api import Api
+from dynamo.core.figures import Figure
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.paths import Target
+from dynamo.http.reply import Reply, Stream
+from dynamo.http.request import Request
+from dynamo.http.resources.admin import Admin
+from dynamo.http.resources.bucket_types import BucketTypes
+from dynamo.http.resources.buckets import Buckets
+from dynamo.http.resources.cluster import ClusterChanges
+from dynamo.http.resources.metrics import Metrics
+from dynamo.http.resources.objects import Objects
+from dynamo.http.resources.placement import PlacementReport
+from dynamo.http.resources.preflist import Preflist
+from dynamo.http.resources.reports import ClusterReports
+from dynamo.http.resources.server_info import ServerInfo
+
+PROPERTIES_BYTES_MAX: Final = 128 * 1024
+"""Size of a body with bucket properties. A bucket may have 64 KiB of them; decoding, checking and
+encoding that much JSON blocks the event loop for some milliseconds."""
+
+_PROPERTIES_AT_ONCE: Final = 64
+
+Handler = Callable[[Request, Target, str], Awaitable[Reply | Stream]]
+"""Answers a request. It gets the names in the path, and the query."""
+
+
+class Resources:
+    """The handlers, by subject."""
+
+    def __init__(
+        self, api: Api, figures: Sequence[Figure], description: Callable[[], bytes]
+    ) -> None:
+        """`figures` is what the HTTP interface counts; `description` makes `/openapi.json`."""
+        node = api.node
+        bodies = BodyReader(
+            body_bytes_max=api.config.object_bytes_max, reading_bytes_max=api.memory_bytes_max
+        )
+        small_bodies = BodyReader(
+            body_bytes_max=PROPERTIES_BYTES_MAX,
+            reading_bytes_max=_PROPERTIES_AT_ONCE * PROPERTIES_BYTES_MAX,
+        )
+        self.objects = Objects(api, bodies)
+        self.buckets = Buckets(api, small_bodies)
+        self.types = BucketTypes(api, small_bodies)
+        self.cluster = ClusterChanges(api, small_bodies)
+        self.info = ServerInfo(api, figures, description)
+        self.metrics = Metrics((*node.operations.figures, *figures), api.config.node_id)
+        self.preflist = Preflist(api)
+        self.placement = PlacementReport(api)
+        self.admin = Admin(api)
+        own = {
+            "stats": self.info.everything,
+            "hints": self.admin.own_hints,
+            "tombstones": self.admin.own_tombstones,
+        }
+        self.reports = ClusterReports(api, figures, own)

@@ -1,0 +1,247 @@
+"""Routes for operators: reports about the node, the cluster and single keys; changes."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.http.openapi.answers import (
+    TEXT_BODY,
+    WHEN_WRITING,
+    WITH_BODY,
+    Answers,
+    answer,
+    done,
+    in_json,
+    json_of,
+    shared,
+)
+from dynamo.http.openapi.parts import Json
+from dynamo.http.resources.reports import FRESH_S
+from dynamo.http.routes.route import Route, reported
+
+_SHARED: Final = {
+    "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
+    "history": ("History", "Read requests and latencies of the last half hour"),
+    "traffic": ("Traffic", "Read the hot keys, and the last slow and failed requests"),
+    "partitions": ("Partitions", "Read the replicas and stand-ins of each partition"),
+    "moves": ("MoveStatus", "Poll how far the current move is"),
+    "comparison": ("Comparison", "Read how many partitions have equal replicas"),
+    "each/stats": ("EachStats", "Read the figures of all nodes"),
+    "each/hints": ("EachHints", "Read the hints of all nodes"),
+    "each/tombstones": ("EachTombstones", "Read the deleted keys that all nodes keep"),
+}
+
+_KEYS: Final = {
+    "": "{bucket}/{key}",
+    "Typed": "{bucket_type}/{bucket}/{key}",
+    "WholePath": "buckets/{bucket}/keys/{key}",
+    "TypedWholePath": "types/{bucket_type}/buckets/{bucket}/keys/{key}",
+}
+"""The ways to name a key in a path, by the suffix of the operation's name."""
+
+_HINTS_WAITED: Final[Answers] = {
+    **WHEN_WRITING,
+    "200": in_json("All of them are gone.", "HintsWaited"),
+    "503": answer(
+        "Some hints are left, or the node cannot answer now.",
+        {**json_of("HintsWaited"), **TEXT_BODY},
+        ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", "Vary"),
+    ),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield from _reports()
+    yield from map(_shared, _SHARED)
+    for form, key in _KEYS.items():
+        yield from _of_key(form, key)
+    yield from _changes()
+
+
+def _reports() -> Iterator[Route]:
+    yield Route(
+        "GET",
+        "/admin/me",
+        lambda on: on.reports.rights,
+        "readRights",
+        "Read what the caller may do.",
+        reported("Rights"),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/admin/members",
+        lambda on: on.admin.members,
+        "readMembers",
+        "Read the members of the cluster.",
+        reported("Members"),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/admin/ring",
+        lambda on: on.admin.ring,
+        "readRing",
+        "Read the owner of each partition.",
+        reported("RingTable"),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/admin/placement",
+        lambda on: on.placement.read,
+        "readPlacement",
+        "Read who serves which keys.",
+        reported("Placement"),
+    )
+    yield Route(
+        "GET",
+        "/admin/hints",
+        lambda on: on.admin.hints,
+        "readHints",
+        "Read the hints of the asked node.",
+        reported("Hints"),
+        before_join=True,
+    )
+    yield Route(
+        "POST",
+        "/admin/hints/wait",
+        lambda on: on.admin.wait_for_hints,
+        "waitForHints",
+        "Wait until all current hints are delivered, superseded or expired.",
+        _HINTS_WAITED,
+        ("timeout_s",),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/admin/divergence",
+        lambda on: on.admin.divergence,
+        "readDivergence",
+        "Compare the replicas of all partitions.",
+        reported("Divergence"),
+        ("keys_max", "timeout"),
+    )
+    yield Route(
+        "GET",
+        "/admin/tombstones",
+        lambda on: on.admin.tombstones,
+        "readTombstones",
+        "Read which deleted keys are kept, and why.",
+        reported("Tombstones"),
+        before_join=True,
+    )
+
+
+def _shared(name: str) -> Route:
+    schema, said = _SHARED[name]
+    return Route(
+        "GET",
+        f"/admin/{name}",
+        lambda on: on.reports.shared(name),
+        f"poll{schema}",
+        f"{said}; callers share an answer for up to {FRESH_S[name]:g} s.",
+        reported(schema),
+    )
+
+
+def _of_key(form: str, key: str) -> Iterator[Route]:
+    unknown = {"404": shared("UnknownType")}
+    yield Route(
+        "GET",
+        f"/admin/locate/{key}",
+        lambda on: on.admin.locate,
+        f"locate{form}",
+        "Read where a key lives: partition, primaries, stand-ins.",
+        {**reported("Place"), **unknown},
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        f"/admin/local/{key}",
+        lambda on: on.admin.local,
+        f"readLocal{form}",
+        "Read the asked node's own copy of a key, and its hints for it.",
+        reported("Held"),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        f"/admin/copies/{key}",
+        lambda on: on.reports.copies,
+        f"readCopies{form}",
+        "Read all copies of a key side by side, and their merge; nothing is repaired.",
+        {**reported("KeyCopies"), **unknown},
+    )
+
+
+def _changes() -> Iterator[Route]:
+    yield Route(
+        "DELETE",
+        "/admin/members/{node}",
+        lambda on: on.admin.remove,
+        "removeMember",
+        "Remove a node from the cluster for good; others take over its partitions.",
+        {**WHEN_WRITING, "204": done("It is removed.")},
+        ("force",),
+    )
+    yield Route(
+        "GET",
+        "/admin/cluster",
+        lambda on: on.cluster.status,
+        "readCluster",
+        "Read how far the current move is.",
+        reported("MoveStatus"),
+    )
+    yield Route(
+        "POST",
+        "/admin/cluster/plans",
+        lambda on: on.cluster.plan,
+        "planChanges",
+        "Plan changes of the members; nothing happens yet. Refused if they would cost data.",
+        {**WITH_BODY, "200": in_json("What the changes would do.", "Preview")},
+        body=_body("Changes"),
+    )
+    yield Route(
+        "POST",
+        "/admin/cluster/commit",
+        lambda on: on.cluster.commit,
+        "commitPlan",
+        "Begin a plan; refused if the members have changed since.",
+        {**WITH_BODY, "200": in_json("The plan has begun.", "Preview")},
+        body=_body("Commit"),
+    )
+    yield Route(
+        "POST",
+        "/admin/cluster/abort",
+        lambda on: on.cluster.abort,
+        "abortMove",
+        "Give up the current move; partitions that have moved stay where they are.",
+        {**WHEN_WRITING, "200": in_json("The cluster afterwards.", "MoveStatus")},
+    )
+    yield Route(
+        "GET",
+        "/admin/cluster/upgrade",
+        lambda on: on.cluster.check_upgrade,
+        "checkUpgrade",
+        "Read the level of the cluster, and which nodes keep it from a higher one.",
+        reported("UpgradeStatus"),
+    )
+    yield Route(
+        "POST",
+        "/admin/cluster/upgrade",
+        lambda on: on.cluster.upgrade,
+        "upgradeCluster",
+        "Raise the level of the cluster; older versions cannot run afterwards.",
+        {
+            **WHEN_WRITING,
+            "200": in_json("The cluster has the highest level.", "UpgradeStatus"),
+            "409": answer(
+                "A node is down or too old.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+            ),
+        },
+    )
+
+
+def _body(schema: str) -> Json:
+    return {"required": True, "content": json_of(schema)}

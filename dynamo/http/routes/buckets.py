@@ -1,0 +1,158 @@
+"""Routes for buckets and bucket types: lists, properties, new types."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.http.openapi.answers import (
+    TEXT_BODY,
+    WHEN_WRITING,
+    WITH_BODY,
+    WITH_FORMS,
+    Answers,
+    answer,
+    done,
+    in_json,
+    json_of,
+    shared,
+)
+from dynamo.http.openapi.parts import Json
+from dynamo.http.routes.route import BUCKETS, Route, reported
+
+_CHANGES: Final[Json] = {"required": True, "content": json_of("ChangedProperties")}
+_SHOWN: Final[Answers] = {
+    **WITH_FORMS,
+    "200": in_json("All properties.", "ShownProperties"),
+    "404": shared("NoPath"),
+}
+_CHANGED: Final[Answers] = {
+    **WITH_BODY,
+    "204": done("The properties are changed here, and soon on all nodes."),
+    "400": answer(
+        "What is wrong with the properties.", {**TEXT_BODY, **json_of("Reasons")}, ("Vary",)
+    ),
+    "415": shared("NotUnderstood"),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    for style, buckets in (("", "/buckets"), ("Typed", "/types/{bucket_type}/buckets")):
+        yield _list_buckets(style, buckets)
+        yield from _of_bucket(style, f"{buckets}/{{bucket}}")
+    yield _list_buckets("Old", "/riak")
+    yield Route(
+        "GET",
+        "/riak/{bucket}",
+        lambda on: on.buckets.keys,
+        "readOldBucket",
+        "Read the properties of a bucket, and list its keys if that is asked for.",
+        _listed("KeyList"),
+        ("keys", "props", "timeout"),
+        tag=BUCKETS,
+    )
+    yield _change("/riak/{bucket}", "changeOldBucketProperties")
+    yield _read("/types/{bucket_type}/props", "readTypeProperties", "a bucket type")
+    yield _change("/types/{bucket_type}/props", "changeTypeProperties")
+    yield from _of_types("/admin/bucket-types")
+
+
+def _list_buckets(style: str, path: str) -> Route:
+    return Route(
+        "GET",
+        path,
+        lambda on: on.buckets.buckets,
+        f"list{style}Buckets",
+        "List the buckets that hold keys; without `buckets` the list is empty.",
+        _listed("BucketList"),
+        ("buckets", "timeout"),
+        tag=BUCKETS,
+    )
+
+
+def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
+    yield Route(
+        "GET",
+        f"{bucket}/keys",
+        lambda on: on.buckets.keys,
+        f"list{style}Keys",
+        "List the keys of a bucket; without `keys` the answer is an empty object.",
+        _listed("KeyList"),
+        ("keys", "timeout"),
+        tag=BUCKETS,
+    )
+    yield _read(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
+    yield _change(f"{bucket}/props", f"change{style}BucketProperties")
+    yield Route(
+        "DELETE",
+        f"{bucket}/props",
+        lambda on: on.buckets.reset_properties,
+        f"reset{style}BucketProperties",
+        "Reset a bucket to the properties of its type.",
+        {**WHEN_WRITING, "204": done("The bucket is reset."), "404": shared("NoPath")},
+        tag=BUCKETS,
+    )
+
+
+def _of_types(types: str) -> Iterator[Route]:
+    one, unknown = f"{types}/{{bucket_type}}", {"404": shared("UnknownType")}
+    yield Route(
+        "GET",
+        types,
+        lambda on: on.types.list,
+        "listTypes",
+        "List all bucket types.",
+        reported("TypeList"),
+    )
+    yield Route(
+        "GET",
+        one,
+        lambda on: on.types.status,
+        "readTypeStatus",
+        "Read state and properties of a bucket type.",
+        {**reported("TypeStatus"), **unknown},
+    )
+    yield Route(
+        "PUT",
+        one,
+        lambda on: on.types.create,
+        "createType",
+        "Create a bucket type, or replace one that is not active.",
+        {**WITH_BODY, "204": done("It is created; activate it before use.")},
+        body=_CHANGES,
+    )
+    yield Route(
+        "POST",
+        f"{one}/activate",
+        lambda on: on.types.activate,
+        "activateType",
+        "Activate a bucket type; refused until every node knows it.",
+        {**WHEN_WRITING, "200": in_json("It is active.", "TypeActivated"), **unknown},
+    )
+
+
+def _read(path: str, name: str, of: str) -> Route:
+    said = f"Read the properties of {of}."
+    return Route(
+        "GET", path, lambda on: on.buckets.read_properties, name, said, _SHOWN, tag=BUCKETS
+    )
+
+
+def _change(path: str, name: str) -> Route:
+    return Route(
+        "PUT",
+        path,
+        lambda on: on.buckets.change_properties,
+        name,
+        "Change properties: all of those given, or none if one of them is refused.",
+        _CHANGED,
+        tag=BUCKETS,
+        body=_CHANGES,
+    )
+
+
+def _listed(schema: str) -> Answers:
+    return {
+        **WITH_FORMS,
+        "200": in_json("The list; a stream is a run of such objects.", schema),
+        "404": shared("NoPath"),
+    }

@@ -1,0 +1,186 @@
+"""Routes for objects and their preference lists, in three styles of path."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.http.epoch_header import EPOCH
+from dynamo.http.openapi.answers import (
+    ANY,
+    JSON,
+    PRIMARIES,
+    RECEIPT,
+    SIBLINGS,
+    TEXT_BODY,
+    VERSION,
+    WHEN_WRITING,
+    WITH_BODY,
+    WITH_FORMS,
+    Answers,
+    answer,
+    bodies,
+    in_json,
+    shared,
+)
+from dynamo.http.openapi.parameters import (
+    ANY_OBJECT,
+    CONDITIONS,
+    DESCRIBING,
+    READING,
+    WRITING,
+)
+from dynamo.http.openapi.parts import Json
+from dynamo.http.routes.route import OBJECTS, Route, names_in
+from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
+
+_ONE: Final = answer("The one value, with what was stored along with it.", ANY, VERSION)
+_SEVERAL: Final = answer(
+    "Concurrent values: write one that supersedes them all, with this answer's context.",
+    bodies(text_plain="SiblingTags", multipart_mixed="Siblings"),
+    SIBLINGS,
+)
+_READ: Final[Answers] = {
+    **WITH_FORMS,
+    "200": _ONE,
+    "400": shared("BadRead"),  # Riak leaves the type of one of its texts open
+    "206": answer(
+        "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
+    ),
+    "300": _SEVERAL,
+    "304": answer("The client has it already.", None, ("ETag", "Vary", PRIMARIES, RECEIPT, EPOCH)),
+    "404": shared("NotFound"),
+    "412": shared("ConditionFailed"),
+}
+_DELETED: Final[Answers] = {
+    **WHEN_WRITING,
+    "204": answer("A tombstone is stored.", None, ("Vary", RECEIPT, EPOCH)),
+    "400": shared("BadDelete"),
+    "404": shared("NotFound"),
+    "412": shared("ConditionFailed"),
+}
+
+_STORING: Final = (*WRITING, *ANY_OBJECT, "returnbody", VCLOCK, *DESCRIBING)
+_VALUE: Final[Json] = {
+    "description": "The value: any bytes, of the media type that `Content-Type` says.",
+    "content": {
+        "text/plain": {"schema": {"type": "string"}},
+        JSON: {"schema": {}},
+        "application/octet-stream": {"schema": {"type": "string", "format": "binary"}},
+    },
+}
+_WITH_VALUE: Final[Answers] = {
+    **WITH_BODY,
+    "404": shared("UnknownType"),
+    "406": shared("NotAcceptable"),
+    "415": answer("`Content-Type` is no media type.", TEXT_BODY),
+}
+_DRAWN: Final[Answers] = {
+    **_WITH_VALUE,
+    "201": answer(
+        "It is stored; `Location` says where.",
+        {**ANY, **bodies(text_plain="Text", multipart_mixed="Siblings")},
+        ("Location", *VERSION),
+    ),
+}
+_PREFERRED: Final[Answers] = {
+    **WITH_FORMS,
+    "200": in_json("The list.", "PreferenceList"),
+    "404": shared("UnknownType"),
+}
+
+_KEYS: Final = {
+    "": "/buckets/{bucket}/keys",
+    "Typed": "/types/{bucket_type}/buckets/{bucket}/keys",
+    "Old": "/riak/{bucket}",
+}
+"""The path above a key in each style. The style is a part of the names of operations."""
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    for style, keys in _KEYS.items():
+        yield from _at_key(style, f"{keys}/{{key}}")
+        yield Route(
+            "POST",
+            keys,
+            lambda on: on.objects.store,
+            f"store{style}ObjectAnywhere",
+            "Store an object under a key that the node draws.",
+            _DRAWN,
+            _STORING,
+            tag=OBJECTS,
+            body=_VALUE,
+            is_advertised=False,  # as in Riak
+        )
+        if style != "Old":
+            yield Route(
+                "GET",
+                f"{keys}/{{key}}/preflist",
+                lambda on: on.preflist.read,
+                f"read{style}PreferenceList",
+                "Read who is asked for a key now: reachable primaries, and stand-ins for others.",
+                _PREFERRED,
+                tag=OBJECTS,
+            )
+
+
+def _at_key(style: str, path: str) -> Iterator[Route]:
+    stored, common = _stored(style, path), (*ANY_OBJECT, *CONDITIONS, EPOCH)
+    yield Route(
+        "GET",
+        path,
+        lambda on: on.objects.read,
+        f"read{style}Object",
+        "Read an object: its value, or all siblings.",
+        _READ,
+        (*READING, *common, "vtag", "If-Modified-Since", "Range", "Accept-Charset"),
+        tag=OBJECTS,
+    )
+    yield Route(
+        "POST",
+        path,
+        lambda on: on.objects.store,
+        f"post{style}Object",
+        "Store an object, as PUT does.",
+        stored,
+        (*_STORING, *common),
+        tag=OBJECTS,
+        body=_VALUE,
+    )
+    yield Route(
+        "PUT",
+        path,
+        lambda on: on.objects.store,
+        f"store{style}Object",
+        "Store an object; with a context it supersedes what that covers, and nothing else.",
+        {**stored, "409": shared("NotUnmodified")},
+        (*_STORING, *common, IF_NOT_MODIFIED),
+        tag=OBJECTS,
+        body=_VALUE,
+    )
+    yield Route(
+        "DELETE",
+        path,
+        lambda on: on.objects.delete,
+        f"delete{style}Object",
+        "Delete an object; with a context only what that covers.",
+        _DELETED,
+        (*READING, *WRITING, "rw", *common, VCLOCK),
+        tag=OBJECTS,
+    )
+
+
+def _stored(style: str, path: str) -> Answers:
+    same = {name: f"$request.path.{name}" for name in names_in(path)}
+    follow = {
+        "readIt": {"operationId": f"read{style}Object", "parameters": same},
+        "deleteIt": {"operationId": f"delete{style}Object", "parameters": same},
+    }
+    return {
+        **_WITH_VALUE,
+        "200": _ONE,
+        "204": answer(
+            "It is stored; or `returnbody` shows a value without bytes.", None, VERSION, follow
+        ),
+        "300": _SEVERAL,
+        "412": shared("ConditionFailed"),
+    }

@@ -1,0 +1,89 @@
+"""One row of the table of routes: path, method, handler, and its description."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
+from typing import Final
+
+from dynamo.http.openapi.answers import ALWAYS, Answers, in_json, with_empty
+from dynamo.http.openapi.parameters import references
+from dynamo.http.openapi.parts import Json
+from dynamo.http.resources.resources import Handler, Resources
+
+OBJECTS: Final = "Objects"
+BUCKETS: Final = "Buckets"
+SERVER: Final = "Server"
+ADMIN: Final = "Operators"
+
+TAGS: Final = {
+    OBJECTS: "Values by bucket and key, in three styles of path.",
+    BUCKETS: "Properties of buckets and bucket types, lists of keys and buckets.",
+    SERVER: "What a node says of itself.",
+    ADMIN: "What an operator asks about the cluster, and about one key.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """What a method does at a path. A route for GET answers HEAD too.
+
+    Attributes:
+        method: in upper case.
+        path: a template (`http/paths.py`); its names are described as parameters.
+        handler: picks the handler among those of a node.
+        name: of the operation in OpenAPI.
+        description: its summary ends at the first colon or semicolon.
+        answers: by status.
+        parameters: names from `openapi/parameters.py`, for the query and the headers.
+        tag: the section of the description.
+        body: describes the body of the request.
+        before_join: it is answered before the node has joined its cluster.
+        any_site: it has no data and changes nothing, so pages of other sites may ask for it.
+        is_advertised: `Allow` names it.
+    """
+
+    method: str
+    path: str
+    handler: Callable[[Resources], Handler]
+    name: str
+    description: str
+    answers: Answers
+    parameters: Sequence[str] = ()
+    _: KW_ONLY
+    tag: str = ADMIN
+    body: Json | None = None
+    before_join: bool = False
+    any_site: bool = False
+    is_advertised: bool = True
+
+    @property
+    def methods(self) -> tuple[str, ...]:
+        """All methods that it answers."""
+        return ("HEAD", "GET") if self.method == "GET" else (self.method,)
+
+    def operation(self, method: str) -> Json:
+        """One of its methods in OpenAPI."""
+        name, description, answers = self.name, self.description, self.answers
+        if method == "HEAD":
+            name, description = f"{name}Head", f"{description} Headers only."
+            answers = with_empty(answers)
+        said: dict[str, object] = {
+            "tags": [self.tag],
+            "operationId": name,
+            "summary": description.partition(":")[0].partition(";")[0].rstrip("."),
+            "description": description,
+        }
+        if parameters := [*dict.fromkeys([*names_in(self.path), *self.parameters])]:
+            said["parameters"] = references(parameters)
+        if self.body is not None:
+            said["requestBody"] = self.body
+        return {**said, "responses": dict(sorted(answers.items()))}
+
+
+def names_in(path: str) -> list[str]:
+    """The names in a template."""
+    return [part[1:-1] for part in path.split("/") if part.startswith("{")]
+
+
+def reported(schema: str) -> Answers:
+    """The answers of a report under `/admin`."""
+    return {**ALWAYS, "200": in_json("As the asked node knows it.", schema)}

@@ -1,0 +1,109 @@
+"""Routes about the node itself, and those of the console."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.http.openapi.answers import (
+    ALWAYS,
+    PAGE_BODY,
+    TEXT_BODY,
+    WITH_FORMS,
+    Answers,
+    answer,
+    bodies,
+    in_json,
+    json_of,
+)
+from dynamo.http.openapi.parts import named
+from dynamo.http.resources.console import console_file, console_page
+from dynamo.http.routes.route import SERVER, Route
+
+_RESOURCES: Final[Answers] = {
+    **WITH_FORMS,
+    "200": answer("Resource to path.", {**PAGE_BODY, **json_of("Resources")}, ("Link", "Vary")),
+    "303": answer("A browser is led to `/console`.", PAGE_BODY),
+}
+_METRICS: Final = answer(
+    "All figures, in the text format or as OpenMetrics.",
+    {**TEXT_BODY, "application/openmetrics-text": {"schema": named("Text")}},
+    ("Vary",),
+)
+_FILE: Final[Answers] = {
+    **ALWAYS,
+    "200": answer("The file.", bodies(text_javascript="Text", text_css="Text")),
+    "304": answer("The browser has it already."),
+    "404": answer("No such file.", PAGE_BODY),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield Route(
+        "GET",
+        "/",
+        lambda on: on.info.root,
+        "listResources",
+        "List the resources that clients of Riak look for.",
+        _RESOURCES,
+        tag=SERVER,
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/ping",
+        lambda on: on.info.ping,
+        "ping",
+        "Check that the node serves.",
+        {**ALWAYS, "200": answer("The node serves.", bodies(text_html="Text"))},
+        tag=SERVER,
+    )
+    yield Route(
+        "GET",
+        "/stats",
+        lambda on: on.info.stats,
+        "readStats",
+        "Read what the node counts, by Riak's names and its own.",
+        {**WITH_FORMS, "200": answer("All figures.", {**json_of("Stats"), **TEXT_BODY}, ("Vary",))},
+        tag=SERVER,
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/metrics",
+        lambda on: on.metrics.scrape,
+        "readMetrics",
+        "Read what the node counts, for Prometheus.",
+        {**ALWAYS, "200": _METRICS},
+        tag=SERVER,
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/openapi.json",
+        lambda on: on.info.description,
+        "readDescription",
+        "Read this description.",
+        {**WITH_FORMS, "200": in_json("An OpenAPI 3.1 document.", "Description")},
+        tag=SERVER,
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/console",
+        lambda _: console_page,
+        "openConsole",
+        "Open the console.",
+        {**ALWAYS, "200": answer("The page.", PAGE_BODY)},
+        before_join=True,
+        any_site=True,
+    )
+    yield Route(
+        "GET",
+        "/console/{folder}/{file}",
+        lambda _: console_file,
+        "readConsoleFile",
+        "Read a script or style.",
+        _FILE,
+        before_join=True,
+        any_site=True,
+    )
