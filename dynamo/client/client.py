@@ -14,7 +14,7 @@ import json
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import ClassVar, Self
+from typing import ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect, json_object
@@ -142,6 +142,10 @@ class Client:
     async def hints(self) -> JsonObject:
         """The hints that a node holds for other nodes."""
         return await self._report("/admin/hints")
+
+    async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
+        """A report of every member, by name, collected by one node; None if it gave none."""
+        return await self._report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
         """Wait until the current hints of a node are gone. Returns False if `wait_s` was too short.

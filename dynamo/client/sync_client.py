@@ -127,6 +127,7 @@ class SyncClient(_Wrapper[Client]):
     stats = _blocking(Client.stats)
     members = _blocking(Client.members)
     hints = _blocking(Client.hints)
+    each = _blocking(Client.each)
     wait_for_hints = _blocking(Client.wait_for_hints)
     ring = _blocking(Client.ring)
     placement = _blocking(Client.placement)
