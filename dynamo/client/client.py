@@ -203,6 +203,18 @@ class Client:
         """
         return await self._post("/admin/cluster/abort", {})
 
+    async def check_upgrade(self) -> JsonObject:
+        """The cluster's level, and what stands in the way of the next. Nothing happens yet."""
+        return await self._report("/admin/cluster/upgrade")
+
+    async def upgrade(self) -> JsonObject:
+        """Raise the cluster's level. After that, no node can go back to an older release.
+
+        Raises:
+            Refused: a member runs an older release, or does not answer.
+        """
+        return await self._post("/admin/cluster/upgrade", {}, is_idempotent=True)
+
     async def _post(self, path: str, body: object, *, is_idempotent: bool = False) -> JsonObject:
         request = Request(
             method="POST",

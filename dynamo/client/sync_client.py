@@ -136,6 +136,8 @@ class SyncClient(_Wrapper[Client]):
     plan_changes = _blocking(Client.plan_changes)
     commit_plan = _blocking(Client.commit_plan)
     abort_move = _blocking(Client.abort_move)
+    check_upgrade = _blocking(Client.check_upgrade)
+    upgrade = _blocking(Client.upgrade)
     divergence = _blocking(Client.divergence)
     tombstones = _blocking(Client.tombstones)
     bucket_types = _blocking(Client.bucket_types)
