@@ -38,10 +38,9 @@ from dynamo.core.datatypes.operations import (
     Touch,
 )
 from dynamo.core.datatypes.versions import pack
+from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import Context
-
-_INSTANT_MS_MAX = 2**53  # the latest that a value can store
 
 _PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
 
@@ -186,7 +185,7 @@ class Draft:
 
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
-        content.expires_at_ms = None if at_ms is None else min(at_ms, _INSTANT_MS_MAX)
+        content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
         if at_ms is not None and at_ms <= self._now_ms:
             self.content = None
 

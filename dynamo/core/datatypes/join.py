@@ -14,7 +14,7 @@ value.
 import math
 from collections.abc import Sequence
 
-from dynamo.core.codec import decode_value
+from dynamo.core import expiry
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import Content, Entry, Kind, Node, Run, Sketch, Text
 from dynamo.core.datatypes.versions import Version, to_version
@@ -31,7 +31,16 @@ def values_of(state: Siblings) -> list[Value]:
     Raises:
         CodecError: one is malformed.
     """
-    return [decode_value(encoded) for _, live in state.entries.values() for encoded in live]
+    return [value for _, value in expiry.values_of(state)]
+
+
+def holds_datatype(state: Siblings) -> bool:
+    """Whether a sibling of a key belongs to a data type and is no tombstone.
+
+    Raises:
+        CodecError: one is malformed.
+    """
+    return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
 def content_of(values: Sequence[Value], now_ms: int) -> Content | None:

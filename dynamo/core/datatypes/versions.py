@@ -71,5 +71,8 @@ def to_version(value: Value) -> Version:
     Raises:
         CodecError: the value is none of a data type.
     """
-    content = None if value.deleted else unpack_content(value.body)
+    content = None
+    if not value.deleted:
+        content = unpack_content(value.body)
+        content.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
     return Version(_unpack_seen(value.datatype_state), content)

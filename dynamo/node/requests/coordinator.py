@@ -4,7 +4,8 @@ A read is coordinated by the node that receives it (`reads/`), a write by a prim
 (`writer.py`). Here requests begin and end, and are counted and timed.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
@@ -13,6 +14,9 @@ from dynamo.core.codec import (
     encode_value,
 )
 from dynamo.core.conflicts import is_live
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.operations import Update
+from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.expiry import is_dead
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -33,13 +37,20 @@ from dynamo.node.requests.reads.hedged_read import HedgedRead, Hedging
 from dynamo.node.requests.reads.read import CopyRemoved, Read, ReadReport
 from dynamo.node.requests.slow_requests import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
 from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.updates.client_update import Applied, ClientUpdate, received_update
+from dynamo.node.requests.updates.updater import Updater
 from dynamo.node.requests.writes.client_write import ClientWrite, received
+from dynamo.node.requests.writes.forwarded import Forwarded
 from dynamo.node.requests.writes.forwarding import Written
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stats import Stats
-from dynamo.rpc.messages.replicas import ForwardPut, PutDone
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import ForwardPut
+
+_Write = TypeVar("_Write", ClientWrite, ClientUpdate)
+_Result = TypeVar("_Result")
 
 
 class Coordinator:
@@ -78,6 +89,7 @@ class Coordinator:
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
+        self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
         self._quota = Quota(env.loop.time)
         self.on_notable: list[Callable[[Notable], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
@@ -185,28 +197,55 @@ class Coordinator:
             OutcomeUnknown: the connection to its coordinator was lost, or the answer was invalid.
             Overloaded: this node has too much to do; definite.
         """
-        started_s, began_s = self._clock_s(), self._stopwatch_s()
-        stats = self._stats
-        stats.counters.node_puts += 1
-        stats.puts.add()
         put = ClientWrite(
             encode_key(key),
             encode_value(value),
             context or {},
             conflicts,
             quorum,
-            started_s + timeout_s,
+            self._clock_s() + timeout_s,
             return_state,
             trace,
         )
         kind: Kind = _kind_of(value) if value.deleted else "put"
+        return await self._counted(key, kind, put, self._writer.write)
+
+    async def update(
+        self,
+        key: Key,
+        update: Update,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        *,
+        timeout_s: float,
+        is_ordered: bool = False,
+        trace: Trace | None = None,
+    ) -> Applied:
+        """Apply operations to a data type; `updates/updater.py` has the steps.
+
+        Raises:
+            LevelTooLow: the cluster has nodes that know no data types.
+            OutcomeUnknown: also if an operation with one winner was contested.
+            RequestError: as for `get` and `put`, or no replica has seen the update's context.
+        """
+        self._view.require_level(2, "an update of a data type")
+        deadline_s = self._clock_s() + timeout_s
+        request = ClientUpdate(encode_key(key), update, read, write, deadline_s, is_ordered, trace)
+        return await self._counted(key, "put", request, self._updater.update)
+
+    async def _counted(
+        self, key: Key, kind: Kind, put: _Write, write: Callable[[_Write], Awaitable[_Result]]
+    ) -> _Result:
+        began_s, stats = self._stopwatch_s(), self._stats
+        stats.counters.node_puts += 1
+        stats.puts.add()
         self._until_sample -= 1
         if not self._until_sample:
             self._sample(key, kind)
         stats.puts_at_work += 1
         failure = None
         try:
-            return await self._writer.write(put)
+            return await write(put)
         except DynamoError as error:
             stats.counters.writes_unmet += 1
             failure = error
@@ -214,7 +253,7 @@ class Coordinator:
         finally:
             stats.puts_at_work -= 1
             took_s = self._stopwatch_s() - began_s
-            if trace is None:  # otherwise the time includes the wait for the receipt
+            if put.trace is None:  # otherwise the time includes the wait for the receipt
                 stats.put_latency.add(took_s)
                 self._pacer.observe(took_s)
             if (failure or took_s >= SLOW_S) and self._quota.allows(failure):
@@ -244,6 +283,9 @@ class Coordinator:
         """
         deadline_s = self._clock_s() + timeout_s
         existed = True
+        # The siblings of a data type are joined. Only a tombstone that says what it has seen
+        # removes the entries that a concurrent update has carried on.
+        seen = None
         if context is None:
             try:
                 self._writer.check_reachable(key, write, trace)
@@ -257,14 +299,19 @@ class Coordinator:
                 return False
             context = state.context()
             existed = not is_dead(encode_siblings(state), self._env.cluster_ms())
+            seen = state.seen() if holds_datatype(state) else None
+        elif conflicts is Conflicts.SIBLINGS and self._view.level >= 2:
+            seen = await self._writer.whole(encode_key(key), context, write, deadline_s)
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
+        if seen:
+            tombstone = to_value(Version(seen, None), tombstone.modified_at_ms)
         remaining_s = max(deadline_s - self._clock_s(), 0.0)
         await self.put(
             key, tombstone, context, write, conflicts, timeout_s=remaining_s, trace=trace
         )
         return existed
 
-    async def forwarded(self, request: ForwardPut, deadline_s: float, by: NodeId) -> PutDone:
+    async def forwarded(self, request: Forwarded, deadline_s: float, by: NodeId) -> Reply:
         """Coordinate a write that a peer forwarded.
 
         Raises:
@@ -273,9 +320,16 @@ class Coordinator:
             DynamoError: as for `put`.
         """
         self._epochs.check(request)  # again, as this task began after the request had arrived
-        put = received(request, deadline_s, Trace(self._stopwatch_s) if request.trace else None)
+        trace = Trace(self._stopwatch_s) if request.trace else None
+        put: ClientWrite | ClientUpdate
+        if isinstance(request, ForwardPut):
+            put = received(request, deadline_s, trace)
+        else:
+            put = received_update(request, deadline_s, trace)
         began_s, failure = self._stopwatch_s(), None
         try:
+            if isinstance(put, ClientUpdate):
+                return await self._updater.forwarded(put)
             return await self._writer.forwarded(put)
         except DynamoError as error:
             failure = error
@@ -283,7 +337,7 @@ class Coordinator:
         finally:
             took_s = self._stopwatch_s() - began_s
             if (failure or took_s >= SLOW_S) and put.account and self._quota.allows(failure):
-                kind = _kind_of(decode_value(put.value))
+                kind = _kind_of(decode_value(put.value)) if isinstance(put, ClientWrite) else "put"
                 self._report(notable(decode_key(put.key), kind, took_s, failure, put.account, by))
             del failure
 

@@ -207,3 +207,43 @@ class ForwardPut(Request[PutDone]):
     return_state: bool
     trace: bool
     epoch: int = ANY_EPOCH
+
+
+@reply(108)
+class UpdateDone(Reply):
+    """The update met its quorum.
+
+    Attributes:
+        acks: see `PutDone`.
+        results: encoded; one for each operation.
+        clock: encoded; that of the key after the update.
+        receipt: see `PutDone`.
+    """
+
+    acks: int
+    results: bytes
+    clock: bytes
+    receipt: str
+
+
+@request(44, fence=Fence.KEY, is_write=True, level=2)
+class ForwardUpdate(Request[UpdateDone]):
+    """Asks a primary of `key` to coordinate an update of a data type.
+
+    Attributes:
+        key: encoded key.
+        update: encoded (`core/datatypes/operations.py`).
+        r: replicas to read first.
+        pr: primaries among them.
+        quorum: see `ForwardPut`.
+        trace: return a receipt.
+        epoch: of the sender's placement.
+    """
+
+    key: bytes
+    update: bytes
+    r: int
+    pr: int
+    quorum: Items[int]
+    trace: bool
+    epoch: int

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Protocol, TypeVar
 
 from dynamo.core.codec import decode_context, decode_value, encode_context
 from dynamo.core.ids import decode_key
@@ -11,7 +12,24 @@ from dynamo.core.receipts import Account
 from dynamo.core.siblings import Context
 from dynamo.errors import ProtocolError
 from dynamo.node.requests.tracing import Trace
-from dynamo.rpc.messages.replicas import ForwardPut
+from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.replicas import ForwardPut, PutDone, UpdateDone
+
+Done_co = TypeVar("Done_co", bound=PutDone | UpdateDone, covariant=True)
+
+
+class AnyWrite(Protocol[Done_co]):
+    """What a `ClientWrite` and the update of a data type have in common."""
+
+    key: bytes
+    quorum: WriteQuorum
+    deadline_s: float
+    trace: Trace | None
+    account: Callable[[], Account] | None
+
+    def message(self, epoch: int) -> Request[Done_co]:
+        """The message that forwards it."""
+        ...
 
 
 @dataclass(slots=True)
@@ -42,13 +60,11 @@ class ClientWrite:
 
     def message(self, epoch: int) -> ForwardPut:
         """The message that forwards the write; `epoch` is that of the sender's placement."""
-        quorum = self.quorum
-        numbers = (quorum.n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms, quorum.sloppy)
         return ForwardPut(
             self.key,
             self.value,
             encode_context(self.context) if self.context else b"",
-            [int(number) for number in numbers],
+            numbers_of(self.quorum),
             self.conflicts,
             self.return_state,
             self.trace is not None,
@@ -69,14 +85,24 @@ def received(message: ForwardPut, deadline_s: float, trace: Trace | None) -> Cli
         message.value,
         decode_context(message.context) if message.context else {},
         _conflicts(message.policy),
-        _quorum(message.quorum),
+        quorum_of(message.quorum),
         deadline_s,
         message.return_state,
         trace,
     )
 
 
-def _quorum(numbers: list[int]) -> WriteQuorum:
+def numbers_of(quorum: WriteQuorum) -> list[int]:
+    """A quorum as it is forwarded."""
+    return [quorum.n, quorum.w, quorum.pw, quorum.dw, quorum.node_confirms, int(quorum.sloppy)]
+
+
+def quorum_of(numbers: list[int]) -> WriteQuorum:
+    """The inverse of `numbers_of`.
+
+    Raises:
+        ProtocolError: they are no quorum.
+    """
     if len(numbers) != 6 or not 0 < numbers[0] <= N_MAX:
         raise ProtocolError(f"{numbers!r:.80} is not a valid write quorum")
     return _quorum_of(*numbers)

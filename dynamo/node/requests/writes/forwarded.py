@@ -6,7 +6,10 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.replicas import ForwardPut, PutDone
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate
+
+Forwarded = ForwardPut | ForwardUpdate
 
 
 class ForwardedWrites(Part):
@@ -19,7 +22,7 @@ class ForwardedWrites(Part):
     def __init__(
         self,
         me: NodeId,
-        coordinate: Callable[[ForwardPut, float, NodeId], Awaitable[PutDone]],
+        coordinate: Callable[[Forwarded, float, NodeId], Awaitable[Reply]],
         tasks: Tasks,
         *,
         is_serving: Callable[[], bool],
@@ -31,15 +34,15 @@ class ForwardedWrites(Part):
         self.at_work = 0
 
     def handlers(self) -> Handlers:
-        return {ForwardPut: self._begin}
+        return {ForwardPut: self._begin, ForwardUpdate: self._begin}
 
-    def _begin(self, request: ForwardPut, asked: Asked) -> None:
+    def _begin(self, request: Forwarded, asked: Asked) -> None:
         if not self._is_serving():
             raise NotReady(f"{self._me} has not joined yet")
         self._tasks.spawn(self._write(request, asked), f"write for {asked.node}")
         self.at_work += 1
 
-    async def _write(self, request: ForwardPut, asked: Asked) -> None:
+    async def _write(self, request: Forwarded, asked: Asked) -> None:
         peer, deadline_s, respond = asked
         try:
             respond(await self._coordinate(request, deadline_s, peer))

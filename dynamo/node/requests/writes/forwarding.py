@@ -24,7 +24,7 @@ from dynamo.errors import (
     QuorumError,
 )
 from dynamo.node.peers.epochs import Epochs
-from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done_co
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.replicas import PutDone
 
@@ -71,13 +71,13 @@ class Forwarding:
         self._stopwatch_s = stopwatch_s
 
     async def to_one_of(
-        self, primaries: Sequence[NodeId], put: ClientWrite, epoch: int
-    ) -> Written | None:
+        self, primaries: Sequence[NodeId], put: AnyWrite[Done_co], epoch: int
+    ) -> tuple[NodeId, Done_co] | None:
         """Forward the write to the first primary that can coordinate it.
 
-        Returns None if certainly no primary has tried. If a primary reaches too few replicas, the
-        next one is asked, because it may reach more. `epoch` is that of the placement in which
-        these are the primaries.
+        Returns that primary and its answer, or None if certainly no primary has tried. If a primary
+        reaches too few replicas, the next one is asked, because it may reach more. `epoch` is that
+        of the placement in which these are the primaries.
 
         Raises:
             PlacementPassed: the key has other primaries by now; nothing was stored.
@@ -101,12 +101,12 @@ class Forwarding:
                 too_few = error
             else:
                 if done is not None:
-                    return done
+                    return node, done
         if refused := overloaded or too_few:
             raise refused
         return None
 
-    async def _to(self, node: NodeId, put: ClientWrite, epoch: int) -> Written | None:
+    async def _to(self, node: NodeId, put: AnyWrite[Done_co], epoch: int) -> Done_co | None:
         """Forward the write to `node`. None if it cannot be reached or does not serve."""
         self._counters.coord_redirs += 1
         sent_s = self._stopwatch_s()
@@ -135,13 +135,20 @@ class Forwarding:
             error.receipt = ""  # the trace has it, checked; this one must not reach the client
             raise
         self._note_receipt(put, node, reply.receipt, sent_s)
-        return await self._written(node, put, reply)
+        return reply
 
-    def _note_receipt(self, put: ClientWrite, node: NodeId, receipt: str, sent_s: float) -> None:
+    def _note_receipt(
+        self, put: AnyWrite[Done_co], node: NodeId, receipt: str, sent_s: float
+    ) -> None:
         if put.trace is not None:
             put.trace.receipt_came(node, self._me, receipt, self._stopwatch_s() - sent_s)
 
-    async def _written(self, node: NodeId, put: ClientWrite, reply: PutDone) -> Written:
+    async def written(self, put: ClientWrite, node: NodeId, reply: PutDone) -> Written:
+        """The result of a write that `node` has coordinated.
+
+        Raises:
+            OutcomeUnknown: the state that the client wants cannot be had.
+        """
         acks = min(max(reply.acks, 0), N_MAX)
         if not put.return_state:
             return Written(acks, None)

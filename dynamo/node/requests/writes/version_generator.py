@@ -25,7 +25,7 @@ from dynamo.errors import BadRequest, NotReady, StorageError
 from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.objects import ObjectStore
+from dynamo.storage.objects import ObjectStore, Update
 
 log = logging.getLogger(__name__)
 
@@ -90,8 +90,6 @@ class VersionGenerator:
             NotReady: it is a touch, and the own copy is behind.
             Overloaded: too many writes wait for the disk.
         """
-        if self._clock_s() < self._paused_until_s:
-            return None
 
         def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
             value, context = put.value, put.context
@@ -107,16 +105,23 @@ class VersionGenerator:
             self._check_size(put, state, after)
             return after
 
+        return self.change_own_copy(put.key, update, on_stored)
+
+    def change_own_copy(self, key: bytes, update: Update, on_stored: OnCommit) -> bytes | None:
+        """As `from_own_copy`, for any change of the state of an encoded key."""
+        if self._clock_s() < self._paused_until_s:
+            return None
+
         def stored(error: StorageError | None) -> None:
             self._update_pause(failed=error is not None)
             on_stored(error)
 
         try:
-            encoded = self._objects.write(put.key, update, stored)
+            encoded = self._objects.write(key, update, stored)
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return None
-        self._detached.forget(put.key)
+        self._detached.forget(key)
         return encoded
 
     def detached(self, put: ClientWrite, check: Callable[[bytes], None]) -> bytes:
@@ -133,21 +138,43 @@ class VersionGenerator:
         """
         if is_touch(put.value):
             raise NotReady("a touch needs a primary that holds the key's newest value")
-        self._on_detached(put.key)
-        encoded = b""
         known = self._known(put.key)
         value, context = apply_policy(known, put.value, put.context, put.conflicts)
 
-        def update(state: Siblings, actor: Actor) -> Siblings:
-            after = state.write(actor, value, context, 0)
+        def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
+            after = state.write(actor, value, context, floor)
             self._check_size(put, known, known.merge(after))
-            nonlocal encoded
-            encoded = encode_siblings(after)
-            check(encoded)
             return after
 
         replaces_all = put.conflicts is not Conflicts.SIBLINGS
-        self._detached.write(put.key, update, replaces_all=replaces_all)
+        return self.change_detached(put.key, update, check, replaces_all=replaces_all)
+
+    def change_detached(
+        self,
+        key: bytes,
+        update: Update,
+        check: Callable[[bytes], None],
+        *,
+        replaces_all: bool = False,
+    ) -> bytes:
+        """As `detached`, for any change of the state of an encoded key.
+
+        Unless it `replaces_all`, its values stay in memory for the next change to start from.
+        """
+        self._on_detached(key)
+        encoded, has_minted = b"", False
+
+        def checked(state: Siblings, actor: Actor) -> Siblings:
+            nonlocal encoded, has_minted
+            after = update(state, actor, 0)
+            has_minted = after.entries.get(actor) != state.entries.get(actor)
+            if encoded := encode_siblings(after):
+                check(encoded)
+            return after
+
+        self._detached.write(key, checked, replaces_all=replaces_all)
+        if not has_minted:  # it sends the earlier writes again, so none may be taken back
+            self._detached.forget(key)
         return encoded
 
     def take_back(self, key: bytes, state: bytes) -> bool:

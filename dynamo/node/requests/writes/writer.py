@@ -6,6 +6,9 @@ coordinates it under a new actor (`version_generator.py`).
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import takewhile
+from typing import TypeVar
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
@@ -21,18 +24,22 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     PlacementPassed,
+    QuorumError,
 )
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done_co
 from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import Write, too_few_nodes
 from dynamo.rpc.messages.replicas import PutDone
+from dynamo.storage.engine import OnCommit
+
+_T = TypeVar("_T")
 
 
 class Writer:
@@ -71,7 +78,7 @@ class Writer:
                 f"the object has {len(put.value)} bytes, the most that can be sent between nodes is"
                 f" {self._state_bytes_max}"
             )
-        route = self._route_of(put)
+        route = self.route_of(put)
         if route.is_coordinator(self._view.me):
             return self._coordinate(put, route)
         return self._forward(put, route)
@@ -87,6 +94,14 @@ class Writer:
         route = self._view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
         if _coordinators(route) and not route.is_coordinator(self._view.me):
             return
+        self.check_route(route, quorum, trace)
+
+    def check_route(self, route: Route, quorum: WriteQuorum, trace: Trace | None) -> None:
+        """Check that a route has enough nodes for a write.
+
+        Raises:
+            QuorumError: it has too few; definite.
+        """
         tally = write_tally(quorum, route.preference.sets)
         tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
@@ -100,20 +115,23 @@ class Writer:
         Raises:
             DynamoError: as for `Coordinator.put`.
         """
-        trace, deadline_s = put.trace, put.deadline_s
-        try:
-            done = await self._coordinate(put, self._route_of(put))
-        except DynamoError as error:
-            if trace is not None:
-                await self._wait_for_receipt(trace, deadline_s)
-                trace.attach_to(error)
-            raise
-        receipt = ""
-        if trace is not None:
-            await self._wait_for_receipt(trace, deadline_s)
-            receipt = encode_receipt(trace.receipt())
+        done, receipt = await self.with_receipt(put, self._coordinate(put, self.route_of(put)))
         state = encode_siblings(done.state) if done.state else b""
         return PutDone(done.acks, state if len(state) <= self._state_bytes_max else b"", receipt)
+
+    async def with_receipt(self, put: AnyWrite[Done_co], work: Awaitable[_T]) -> tuple[_T, str]:
+        """The result of a forwarded write, and its receipt if it has a trace; errors get it too."""
+        trace = put.trace
+        if trace is None:
+            return await work, ""
+        try:
+            done = await work
+        except DynamoError as error:
+            await self._wait_for_receipt(trace, put.deadline_s)
+            trace.attach_to(error)
+            raise
+        await self._wait_for_receipt(trace, put.deadline_s)
+        return done, encode_receipt(trace.receipt())
 
     async def _wait_for_receipt(self, trace: Trace, deadline_s: float) -> None:
         """Wait for the missing answers of a forwarded write's receipt.
@@ -124,34 +142,85 @@ class Writer:
         now_s = self._clock_s()
         await trace.whole(now_s + max(deadline_s - now_s, 0.0) / 2)
 
-    def _route_of(self, put: ClientWrite) -> Route:
+    def route_of(self, put: AnyWrite[Done_co]) -> Route:
+        """The nodes that a write goes to now."""
         return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
 
     async def _forward(self, put: ClientWrite, route: Route) -> Written:
+        if answer := await self.forward(put, route):
+            return await self._forwarding.written(put, *answer)
+        return await self._coordinate(put, self.route_of(put))
+
+    async def forward(self, put: AnyWrite[Done_co], route: Route) -> tuple[NodeId, Done_co] | None:
+        """Offer a write to the primaries that come before this node, in their order.
+
+        Returns the one that coordinated it and its answer; None if this node has to coordinate.
+        """
+        me = self._view.me
         while True:
+            before = list(takewhile(me.__ne__, _coordinators(route)))
             try:
-                done = await self._forwarding.to_one_of(_coordinators(route), put, route.epoch)
+                answer = await self._forwarding.to_one_of(before, put, route.epoch)
             except PlacementPassed:  # nothing was stored
                 await catch_up(self._epochs, route, put.deadline_s)
-                is_last_resort = False
+            except QuorumError as error:
+                if error.definite and route.is_coordinator(me):  # it may reach more replicas
+                    return None
+                raise
             else:
-                if done is not None:
-                    return done
-                is_last_resort = route.epoch == self._view.ring.epoch
-            route = self._route_of(put)  # other nodes may be reachable now
-            if is_last_resort or route.is_coordinator(self._view.me):
-                return await self._coordinate(put, route)
+                if answer is not None or route.epoch == self._view.ring.epoch:
+                    return answer
+            route = self.route_of(put)  # other nodes may be reachable now
+            if route.is_coordinator(me):
+                return None
 
     async def _coordinate(self, put: ClientWrite, route: Route) -> Written:
         if isinstance(put.context, Heads):
-            put.context = await self._whole_context(put, put.context, route)
-            route = self._route_of(put)  # other nodes may be reachable now
-        env, now_s = self._env, self._clock_s()
+            put.context = await self.whole(put.key, put.context, put.quorum, put.deadline_s)
+            route = self.route_of(put)  # other nodes may be reachable now
+        env, versions, now_s = self._env, self._versions, self._clock_s()
         if now_s >= put.deadline_s:
             raise DeadlineExceeded(definite=True)  # nothing was sent
-        sends_until_s = now_s + env.stragglers_s_max
-        write = self._write(put, route, sends_until_s)
-        state = self._start(put, route, write)
+        acks, state = await self.replicate(
+            put,
+            route,
+            now_s + env.stragglers_s_max,
+            partial(versions.from_own_copy, put),
+            partial(versions.detached, put),
+        )
+        return Written(acks, readable(state, env.me, acks) if put.return_state else None)
+
+    async def replicate(
+        self,
+        put: AnyWrite[Done_co],
+        route: Route,
+        sends_until_s: float,
+        from_own_copy: Callable[[OnCommit], bytes | None],
+        detached: Callable[[Callable[[bytes], None]], bytes],
+    ) -> tuple[int, bytes]:
+        """Give a write its dot, send it, and wait for its quorum.
+
+        Args:
+            put: the write.
+            route: the nodes to ask.
+            sends_until_s: loop time after which its state must not be sent any more.
+            from_own_copy: makes the state if this node is a primary; see `VersionGenerator`.
+            detached: makes it otherwise.
+
+        Returns:
+            The number of nodes that have stored it, and the encoded state.
+        """
+        env, me = self._env, self._view.me
+        write = first = self._write(put, route, sends_until_s)
+
+        def stored(error: DynamoError | None) -> None:
+            first.on_reply(me, self._replica.outcome(error))
+
+        own = from_own_copy(stored) if route.is_coordinator(me) else None
+        state = detached(write.check) if own is None else own
+        if not state:  # an update has left a missing key missing
+            return 0, state
+        write.start(state, stored_by=None if own is None else me)
         is_first = True
         try:
             while True:
@@ -165,7 +234,7 @@ class Writer:
                     env.deadlines.remove(write)
                 # The replicas have changed. The new ones get the same state, with the same dot.
                 await catch_up(self._epochs, route, min(put.deadline_s, sends_until_s))
-                route = self._route_of(put)
+                route = self.route_of(put)
                 write = self._write(put, route, sends_until_s)
                 write.start(state, stored_by=None)
         except DynamoError as error:
@@ -174,10 +243,9 @@ class Writer:
             raise
         if put.trace is not None:
             put.trace.write_is_met()
-        acks = write.acks
-        return Written(acks, readable(state, env.me, acks) if put.return_state else None)
+        return write.acks, state
 
-    def _write(self, put: ClientWrite, route: Route, sends_until_s: float) -> Write:
+    def _write(self, put: AnyWrite[Done_co], route: Route, sends_until_s: float) -> Write:
         """A write with one placement.
 
         Raises:
@@ -196,24 +264,15 @@ class Writer:
         put.account = write.account
         return write
 
-    def _start(self, put: ClientWrite, route: Route, write: Write) -> bytes:
-        """Give the write its dot, and send it. Returns the encoded state."""
-        me = self._view.me
-
-        def stored(error: DynamoError | None) -> None:
-            write.on_reply(me, self._replica.outcome(error))
-
-        state = self._versions.from_own_copy(put, stored) if route.is_coordinator(me) else None
-        if state is not None:
-            write.start(state, stored_by=me)
-        else:
-            state = self._versions.detached(put, write.check)
-            write.start(state, stored_by=None)
-        return state
-
-    async def _whole_context(self, put: ClientWrite, heads: Heads, route: Route) -> Context:
-        timeout_s = min(self._env.replica_timeout_s, max(put.deadline_s - self._clock_s(), 0.0))
-        return await self._contexts.whole(put.key, heads, route.slots, timeout_s)
+    async def whole(
+        self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
+    ) -> Context:
+        """A client's context with the dots that it leaves out, if it names only `Heads`."""
+        if not isinstance(context, Heads):
+            return context
+        slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
+        timeout_s = min(self._env.replica_timeout_s, max(deadline_s - self._clock_s(), 0.0))
+        return await self._contexts.whole(key, context, slots, timeout_s)
 
     def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
         if not quorum.sloppy:

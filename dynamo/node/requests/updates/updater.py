@@ -1,0 +1,148 @@
+"""Coordinates the updates of data types.
+
+1. A primary coordinates. For an *ordered* update it is the first that can be reached, even if this
+   node is a primary too. One node then orders the key's updates, so their results follow from each
+   other.
+2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
+   lose to an earlier one from a faster clock, and an increment to a delete that came before it.
+3. In one `ObjectStore.write` it merges what it read into its copy, joins, applies, and writes one
+   value. That state is sent as any write is. The collector's proof allows S from reading a state to
+   sending it (`node/tombstones/collector.py`), so S counts from step 2.
+4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
+   "missing" while only one replica has the tombstone.
+5. An operation with one winner needs a majority of the primaries in steps 2 and 3, and reads a
+   majority again afterwards. Of two such writes, the one whose majority was complete later finds
+   the other there, and is not acknowledged. Both may fail.
+
+An update is never repeated, because an increment would count twice.
+"""
+
+from dataclasses import replace
+from functools import partial
+from typing import Protocol
+
+from dynamo.core.codec import clock_of
+from dynamo.core.datatypes import updates
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Actor, Key, decode_key
+from dynamo.core.quorum import ReadQuorum
+from dynamo.core.siblings import Siblings
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.updates.client_update import Applied, ClientUpdate
+from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.writer import Writer
+from dynamo.rpc.messages.replicas import UpdateDone
+
+
+class Get(Protocol):
+    """`Coordinator.get`."""
+
+    async def __call__(
+        self, key: Key, quorum: ReadQuorum, *, timeout_s: float, trace: Trace | None = None
+    ) -> Siblings:
+        """The merged state of a key."""
+        ...
+
+
+class Updater:
+    """Coordinates or forwards updates."""
+
+    def __init__(
+        self,
+        env: Environment,
+        writer: Writer,
+        versions: VersionGenerator,
+        get: Get,
+        bytes_max: int,
+    ) -> None:
+        """`bytes_max` limits a value, and each message about it."""
+        self._env = env
+        self._writer = writer
+        self._versions = versions
+        self._get = get
+        self._bytes_max = bytes_max
+        self._clock_s = env.loop.time
+
+    async def update(self, request: ClientUpdate) -> Applied:
+        """Coordinate here or at a primary. For errors see `Coordinator.update`."""
+        route = self._writer.route_of(request)
+        if request.is_ordered or not route.is_coordinator(self._env.me):
+            if (size := len(pack(request.update))) > self._bytes_max:
+                raise BadRequest(f"the update has {size} bytes, the most is {self._bytes_max}")
+            if answer := await self._writer.forward(request, route):
+                return request.applied(*answer)
+        return await self._coordinate(request)
+
+    async def forwarded(self, request: ClientUpdate) -> UpdateDone:
+        """Coordinate an update that a peer forwarded."""
+        done, receipt = await self._writer.with_receipt(request, self._coordinate(request))
+        return UpdateDone(done.acks, pack(done.results), done.clock, receipt)
+
+    async def _coordinate(self, request: ClientUpdate) -> Applied:
+        env, writer, versions = self._env, self._writer, self._versions
+        writer.check_route(writer.route_of(request), request.quorum, request.trace)
+        sends_until_s = self._clock_s() + env.stragglers_s_max
+        until_s = min(request.deadline_s, sends_until_s)
+        found = await self._read_before(request, until_s)
+        if self._clock_s() >= until_s:
+            raise DeadlineExceeded(definite=True)
+        updated, minted_by, is_changed = updates.Updated(found, []), Actor(b""), False
+
+        def change(held: Siblings, actor: Actor, floor: int) -> Siblings:
+            nonlocal updated, minted_by, is_changed
+            before = held.merge(found)
+            updated = updates.state_after_update(
+                before, actor, floor, request.update, env.cluster_ms(), self._bytes_max
+            )
+            minted_by, is_changed = actor, updated.state is not before
+            return updated.state
+
+        try:
+            acks, state = await writer.replicate(
+                request,
+                writer.route_of(request),
+                sends_until_s,
+                partial(versions.change_own_copy, request.key, change),
+                partial(versions.change_detached, request.key, change),
+            )
+        except DynamoError as error:
+            error.definite |= not is_changed
+            raise
+        if updated.has_won:
+            await self._confirm(request, updated.state, minted_by)
+        return Applied(acks, updated.results, clock_of(state))
+
+    async def _read_before(self, request: ClientUpdate, until_s: float) -> Siblings:
+        """What R replicas hold, or all that can be reached if the client has seen more."""
+        found = await self._read(request, request.read, until_s, request.trace)
+        context = request.update.context
+        if not context or found.clock().has_seen(context):
+            return found
+        reachable = len(self._writer.route_of(request).slots)
+        everywhere = replace(request.read, r=min(reachable, request.read.n))
+        found = found.merge(await self._read(request, everywhere, until_s))
+        if found.clock().has_seen(context):
+            return found
+        unseen = RequestError(
+            "no replica that can be reached has seen this context; read the key again"
+        )
+        unseen.definite = True
+        raise unseen
+
+    async def _confirm(self, request: ClientUpdate, written: Siblings, minted_by: Actor) -> None:
+        """Check that no other actor has written the key meanwhile."""
+        try:
+            found = await self._read(request, request.read, request.deadline_s)
+        except DynamoError as error:
+            raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
+        others = {actor: counter for actor, counter in found.seen().items() if actor != minted_by}
+        if not written.clock().has_seen(others):
+            raise OutcomeUnknown("another node has written the key at the same time")
+
+    async def _read(
+        self, request: ClientUpdate, quorum: ReadQuorum, until_s: float, trace: Trace | None = None
+    ) -> Siblings:
+        timeout_s = max(until_s - self._clock_s(), 0.0)
+        return await self._get(decode_key(request.key), quorum, timeout_s=timeout_s, trace=trace)
