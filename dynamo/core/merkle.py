@@ -166,7 +166,6 @@ class Descent:
     Attributes:
         asked: nodes whose digests both sides must supply next; empty at the end.
         differing: nodes found so far whose keys must be listed.
-        is_whole: no differing node was skipped.
     """
 
     def __init__(self, nodes: int, *, breadth_max: int, turn: int) -> None:
@@ -179,7 +178,6 @@ class Descent:
         """
         self.asked: list[int] = [ROOT]
         self.differing: list[int] = []
-        self.is_whole = True
         self._first_leaf = nodes // 2
         self._breadth_max = breadth_max
         self._turn = turn
@@ -196,7 +194,6 @@ class Descent:
             self._judge(parents, 2 * node, our_left, their_left)
             self._judge(parents, 2 * node + 1, our ^ our_left, their ^ their_left)
         if len(parents) > self._breadth_max:
-            self.is_whole = False
             start = self._turn % len(parents)
             self._turn >>= 1  # a different start on every level
             parents = (parents[start:] + parents[:start])[: self._breadth_max]

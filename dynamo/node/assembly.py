@@ -16,6 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, NodeConfig, with_safe_timeout
+from dynamo.core.backups import Backup, window_s
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
@@ -32,6 +33,7 @@ from dynamo.node.membership.joining import Joining
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
+from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.upgrade import Upgrade
 from dynamo.node.part import Part
 from dynamo.node.peers.dispatch import Dispatch
@@ -107,6 +109,7 @@ class Assembly(ABC):
         stopwatch_s: Callable[[], float] | None,
         frame_bytes_max: int,
         level_max: int,
+        backup: Backup | None,
     ) -> None:
         config = with_safe_timeout(config, cluster)
         self._loop = asyncio.get_running_loop()
@@ -134,7 +137,10 @@ class Assembly(ABC):
         self._epochs = Epochs(self.view, self._memory, self.links.peers)
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
-        self.dispatch: Dispatch = Dispatch(self.view, self._epochs, self._transfer, self._own)
+        self._restore = self._make_restore(backup)
+        self.dispatch: Dispatch = Dispatch(
+            self.view, self._epochs, self._transfer, self._own, self._restore
+        )
         self._send = self.dispatch.send
         publisher = Publisher(self.view, self._memory, self.links.gossip)
         self.upgrade = Upgrade(
@@ -148,8 +154,6 @@ class Assembly(ABC):
         )
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
-        self.maintenance.anti_entropy.on_whole.append(self.stores.refill.compared)
-        self.maintenance.anti_entropy.is_urgent = lambda: not self.stores.refill.is_over
         self.elasticity = self._make_elasticity(publisher)
         self._leaving = self.elasticity.leaving
         self.plans = self.elasticity.plans
@@ -286,6 +290,7 @@ class Assembly(ABC):
             self.maintenance,
             publisher,
             self._send,
+            self.stats.counters,
             self.rng,
             self._loop.time,
             self.wall_ms,
@@ -293,6 +298,16 @@ class Assembly(ABC):
             requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
             take_writes=self.replica.take_writes,
             on_founding=self.upgrade.found,
+        )
+
+    def _make_restore(self, backup: Backup | None) -> Restore:
+        return Restore(
+            self.view,
+            self.stores.refill,
+            self.links.gossip,
+            backup,
+            window_s=window_s(self.cluster.stragglers_s_max),
+            copied=lambda: self.elasticity.copying.copied,
         )
 
     def _make_joining(self) -> Joining:
@@ -334,6 +349,7 @@ class Assembly(ABC):
             self.config,
             is_serving=lambda: self.serving,
             versions=self._versions,
+            keep_moved_s=window_s(self.cluster.stragglers_s_max),
             settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
         )
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import NAME, Seat, SeatState
-from dynamo.core.moves.survey import Progress
+from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, Progress
 from dynamo.core.moves.transitions import founded
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.calls import Send
@@ -28,9 +28,12 @@ from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.steering import Steering
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
+from dynamo.node.stats import Counters
 from dynamo.node.stores import Stores
 from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
+from dynamo.node.sync.refilling import Refilling
 from dynamo.storage.engine import Engine
 
 FOUNDING_TRIES: Final = 20
@@ -57,6 +60,7 @@ class Elasticity:
         maintenance: Maintenance,
         publisher: Publisher,
         send: Send,
+        counters: Counters,
         rng: random.Random,
         clock_s: Callable[[], float],
         wall_ms: Callable[[], int],
@@ -76,9 +80,10 @@ class Elasticity:
         self._founding_tries = 0
         pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
         self.voter = Voter(view, engine, rng, disk_was_lost=stores.refill.disk_was_lost)
-        self.copying = Copying(
-            view, stores.trees, stores.objects, pulling, send, clock_s, call_timeout_s=timeout_s
+        copier = PartitionCopier(
+            view, stores.trees, stores.objects, pulling, send, call_timeout_s=timeout_s
         )
+        self.copying = Copying(view, copier, clock_s)
         self.leaving = Leaving(
             view,
             stores.trees,
@@ -92,13 +97,16 @@ class Elasticity:
         self.surveys = Surveys(view, send, self._progress)
         proposer = Proposer(view, self.voter, send, publisher, rng)
         self.plans = Plans(view, self.surveys, proposer, config.wave_bytes_max)
+        self._steering = Steering(view, self.surveys, proposer, clock_s, config.wave_bytes_max)
+        self._orphans = maintenance.orphans
         self.parts: list[Part] = [
             self.voter,
             self.copying,
             self.leaving,
             self.surveys,
             self.plans,
-            Steering(view, self.surveys, proposer, clock_s, config.wave_bytes_max),
+            self._steering,
+            Refilling(view, stores.refill, copier, counters),
             Inventory(
                 stores.trees,
                 pacer,
@@ -117,7 +125,7 @@ class Elasticity:
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied),
             copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
-            obstacle=copying.obstacle,
+            obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
             failing=copying.failing,
             is_empty=self.leaving.is_empty,
             is_undecided=self.voter.is_undecided,
@@ -126,6 +134,12 @@ class Elasticity:
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),
         )
+
+    def _obstacle(self) -> str:
+        """Why this node's part in a change does not get on; "" if nothing has failed."""
+        if self.leaving.is_dismissed:
+            return self._orphans.obstacle or self.leaving.obstacle
+        return self.copying.obstacle or self._steering.obstacle
 
     async def found(self) -> None:
         """Try to make the first placement, of the nodes that are there (`membership/joining.py`).

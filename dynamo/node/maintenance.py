@@ -67,6 +67,7 @@ class Maintenance:
         *,
         is_serving: Callable[[], bool],
         versions: VersionGenerator,
+        keep_moved_s: float,
         settle_s: float,
     ) -> None:
         """Start nothing yet.
@@ -84,6 +85,7 @@ class Maintenance:
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
+            keep_moved_s: how long copies are kept after they have moved to other nodes.
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """
         call_timeout_s = config.replica_timeout_s
@@ -142,6 +144,8 @@ class Maintenance:
             send,
             self.pacer,
             counters,
+            clock_s,
+            keep_s=keep_moved_s,
             call_timeout_s=call_timeout_s,
         )
         self.scrubbing = Scrubbing(

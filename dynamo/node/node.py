@@ -10,6 +10,7 @@ import random
 from collections.abc import Callable
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.backups import Backup
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_name
@@ -55,6 +56,7 @@ class Node(Assembly):
         stopwatch_s: Callable[[], float] | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
         level_max: int = LEVEL_MAX,
+        backup: Backup | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -72,6 +74,7 @@ class Node(Assembly):
             frame_bytes_max: maximum size of a message between nodes, the same on all nodes.
                 Simulations use a small one, so that small values count as large.
             level_max: the highest level that it knows. Simulations lower it for an older program.
+            backup: the one that the disk began as, if any.
 
         Raises:
             ConfigError: a bucket property in the settings is wrong.
@@ -90,6 +93,7 @@ class Node(Assembly):
             stopwatch_s=stopwatch_s,
             frame_bytes_max=frame_bytes_max,
             level_max=level_max,
+            backup=backup,
         )
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
@@ -120,6 +124,7 @@ class Node(Assembly):
             data_dir=self.config.data_dir,
             taken_s_max=self._name_taken_s_max,
         )
+        self._restore.announce()
         self.elasticity.voter.store_id()
         await self.links.listen()
         self._own.announce()
@@ -132,6 +137,7 @@ class Node(Assembly):
     async def _join(self) -> None:
         try:
             await self._joining.join()
+            await self._restore.compare()
             await self._store_membership()
             await self._time.compare()
             self._serves = True
@@ -186,6 +192,8 @@ class Node(Assembly):
             )
         if self._own.displaced:
             return self._own.displaced
+        if self._restore.refusal:
+            return self._restore.refusal
         if self._engine.failure is not None:
             return str(self._engine.failure)
         return None

@@ -273,9 +273,11 @@ async def test_up_without_room_for_its_output_ends_in_one_sentence(tmp_path: Pat
 
 async def test_up_grows_a_cluster_and_goes_on_without_the_node_that_left(tmp_path):
     base_port = free_base_port(2)
-    options = ("--base-port", base_port, "--data-dir", tmp_path)
+    options = ("--base-port", base_port, "--data-dir", tmp_path / "data")
+    quick = tmp_path / "quick.toml"  # a leaver keeps its copies for three times as long
+    quick.write_text("[cluster]\nstragglers_s_max = 2.0\n")
     async with Client([f"http://127.0.0.1:{base_port + i}" for i in range(2)]) as client:
-        async with dynamo("up", "--nodes", 1, *options) as up:
+        async with dynamo("up", "--nodes", 1, "--config", quick, *options) as up:
             await up.says(rf"http://127.0.0.1:{base_port}/console\n")
             await client.bucket("b").put("k", b"kept")
             assert await up.ends(signal.SIGTERM) == 0

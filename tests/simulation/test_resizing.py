@@ -136,7 +136,7 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
                 state = await get(world, "n1", key, ReadQuorum(n=3, r=2, sloppy=False))
                 assert "v" in seen_in(state).values
         await world.start_all()
-        await until(lambda: all(len(holders(world, key)) == 3 for key in keys), within_s=30)
+        await until(lambda: all(len(holders(world, key)) == 3 for key in keys), within_s=60)
         for key in keys:
             assert "v" in seen_in(await get(world, "n6", key, ReadQuorum(n=3, r=1))).values
 

@@ -53,6 +53,7 @@ A join is commutative, associative and idempotent, and equal results have equal 
 `CodecError`.
 """
 
+BACKUP = b"b"
 LEVEL = b"l"
 MEMBER = b"m"
 PLACEMENT = b"r"

@@ -13,7 +13,7 @@ import msgspec
 
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey, copy_bytes
+from dynamo.core.moves.survey import Progress, Survey, copy_bytes, sources_of
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
 """The pace of one node in a preview. The real one depends on the load; a status has it."""
@@ -32,6 +32,7 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
     """A member's part of the data, now and at the end. Sizes that it did not tell are null.
 
     `last_copies` counts the partitions in which some keys are lost if this member is removed.
+    `refills` says that it lost its disk, and may not have all its data back.
     """
 
     node: NodeId
@@ -45,6 +46,7 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
     incoming_bytes: int
     room_bytes: int | None
     last_copies: int = 0
+    refills: bool = False
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,7 +63,7 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that holds up some partitions, and why."""
+    """A node that holds up some partitions, or with 0 of them another step of a change, and why."""
 
     node: NodeId
     partitions: int
@@ -124,7 +126,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
     waits = _waits(survey, behind)
     paces_s = {node: told[node].copy_s if node in told else 0.0 for node in left}
-    is_steady = left and not waits and all(paces_s.values())
+    is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
     reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
     paused = [node for node, seat in placement.members.items() if seat.state is SeatState.WAITS]
     return MoveStatus(
@@ -182,6 +184,7 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
             incoming_bytes=incoming[node] * each_bytes,
             room_bytes=told[node].room_bytes if node in told else None,
             last_copies=last[node],
+            refills=node in told and told[node].refills,
         )
         for node, seat in sorted(placement.members.items())
         if seat.state is not SeatState.GONE or now[node]
@@ -235,14 +238,19 @@ def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
             found = _obstacles(survey, partition, nodes)
             held_up.update(found.keys())
             reasons |= found
-    return [
-        Wait(node=n, partitions=count, reason=reasons[n]) for n, count in sorted(held_up.items())
-    ]
+    if not reasons:  # otherwise these are only consequences
+        reasons = {node: said.obstacle for node, said in survey.told.items() if said.obstacle}
+    for node, needed_bytes in survey.too_small.items():
+        reasons[node] = (
+            f"needs about {needed_bytes:,} bytes of free space for its share, and has"
+            f" {survey.told[node].room_bytes:,}: give it more, or a lower weight"
+        )
+    return [Wait(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())]
 
 
 def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[NodeId, str]:
     """The nodes that hold up a partition, each with its reason."""
-    told, old = survey.told, {*survey.placement.replicas[partition]} - survey.removed
+    told, old = survey.told, {*sources_of(survey.placement, partition)} - survey.removed
     if silent := old.union(behind) - told.keys() - survey.removed:
         return dict.fromkeys(silent, "does not answer")
     found = {}
@@ -251,6 +259,8 @@ def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[Nod
             found[node] = told[node].obstacle
         elif failing := sorted(told[node].failing & old):
             found[node] = told[node].obstacle or f"cannot reach {', '.join(failing)}"
+        elif told[node].epoch < survey.placement.epoch and not told[node].room_bytes:
+            found[node] = "has no free space to store the placement"
     return found
 
 

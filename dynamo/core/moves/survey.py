@@ -1,17 +1,21 @@
 """What the nodes have just told of themselves, and what follows from it for a placement."""
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from statistics import median_low
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 
 from dynamo.core.cluster.placement import Placement, Seat, SeatState
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import is_quorum
+from dynamo.core.moves.balance import fair_shares
 from dynamo.errors import CodecError
+
+OBSTACLE_CHARS_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +28,7 @@ class Progress:
         born_ms: of its placement's cluster; None if it has none.
         copied: the moving partitions of which it has all that their old replicas had.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
-        obstacle: why its last attempt to copy failed; "" if it did not.
+        obstacle: why its part in a change failed last, as words that follow its name; or "".
         failing: the members that it cannot reach, or from which its last attempt to copy failed.
         is_empty: it leaves, holds nothing, and takes nothing any more.
         is_undecided: it has accepted a placement without hearing whether that was decided.
@@ -39,7 +43,7 @@ class Progress:
     born_ms: int | None = None
     copied: frozenset[int] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
-    obstacle: Annotated[str, msgspec.Meta(max_length=200)] = ""
+    obstacle: Annotated[str, msgspec.Meta(max_length=OBSTACLE_CHARS_MAX)] = ""
     failing: frozenset[NodeId] = frozenset()
     is_empty: bool = False
     is_undecided: bool = False
@@ -70,6 +74,18 @@ def copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
     """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
     now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
+
+
+def sources_of(placement: Placement, partition: int) -> list[NodeId]:
+    """The live nodes that may have the last copy of an acknowledged write of a moving partition.
+
+    These are its old replicas. But while `n_val` rises, a write has most of its copies elsewhere,
+    and may outlive all old replicas that had it. Earlier targets are not kept, so any node may.
+    """
+    nodes = placement.replicas[partition]
+    if partition in placement.resizing and not placement.gone.isdisjoint(nodes):
+        nodes = (*nodes, *sorted(placement.nodes.difference(nodes)))
+    return [node for node in nodes if node not in placement.gone]
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +131,27 @@ class Survey:
     @property
     def arriving(self) -> dict[NodeId, Seat]:
         """The strangers that are taken in without an operator's word."""
+        too_small = self.too_small
+        return {node: seat for node, seat in self._applicants.items() if node not in too_small}
+
+    @property
+    def too_small(self) -> dict[NodeId, int]:
+        """The strangers that would be taken in if they had room, with the bytes that they need."""
+        placement, applicants, found = self.placement, self._applicants, dict[NodeId, int]()
+        staying = {n: seat for n, seat in self.members.items() if seat.state is SeatState.STAYS}
+        while applicants:  # without one of them, the shares of the others are larger
+            each_bytes = copy_bytes(placement, self.told)
+            shares = _fair_copies(placement, staying | applicants)
+            needed = {node: math.ceil(shares[node]) * each_bytes for node in applicants}
+            short = [node for node in applicants if needed[node] > self.told[node].room_bytes]
+            if not short:
+                break
+            found |= {node: needed[node] for node in short}
+            applicants = {node: seat for node, seat in applicants.items() if node not in found}
+        return found
+
+    @property
+    def _applicants(self) -> dict[NodeId, Seat]:
         return {n: seat for n, seat in self.strangers.items() if seat.state is SeatState.STAYS}
 
     @property
@@ -151,3 +188,15 @@ class Survey:
             or partition not in said.copied
             or not placement.changed[partition] <= said.epoch <= placement.epoch
         ]
+
+
+def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
+    """How many partitions each of these would hold. Far quicker than to deal them."""
+    zones = sorted({seat.zone for seat in seats.values()})
+    shares = fair_shares(
+        [seat.weight for seat in seats.values()],
+        [zones.index(seat.zone) for seat in seats.values()],
+        len(placement.replicas),
+        min(placement.n_max, len(seats)),
+    )
+    return dict(zip(seats, shares, strict=True))

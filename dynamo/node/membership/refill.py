@@ -2,18 +2,21 @@
 
 Such a node does not know what it held. If it and one other node acknowledged a write, a read that
 asks it and a third node could miss the write, although R + W > N. So its answers do not count until
-anti-entropy has compared it with every node that it may share keys with, and has copied what was
-missing. The disk remembers that some are left, because a restart does not bring data back.
+it has copied what it lacks from every node that it may share keys with (`sync/refilling.py`). The
+disk remembers that some are left, because a restart does not bring data back.
 
 A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
 placement says that it held something with another disk.
 """
 
+import asyncio
 import contextlib
 import logging
+from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.ids import Bucket, NodeId, decode_key
+from dynamo.core.quorum import N_MAX
 from dynamo.errors import Overloaded, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.engine import Engine, Put, Table
@@ -25,6 +28,9 @@ _META_KEY: Final = b"refill"
 _ALL_OTHERS: Final = "?"
 """Stands for all other nodes, until this node has joined and knows them."""
 
+_ANYWHERE: Final = "*"
+"""Stored with the nodes: what this one lacks may be on nodes that are no replicas of it."""
+
 
 class Refill:
     """The nodes that this one must still be compared with since it lost its disk."""
@@ -35,8 +41,8 @@ class Refill:
         Args:
             engine: the disk.
             view: the cluster.
-            has_anti_entropy: anti-entropy is switched on. Without it no comparison would ever
-                happen, so the node's answers count at once.
+            has_anti_entropy: anti-entropy is switched on. Without it the node is not refilled, and
+                its answers count at once.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -45,9 +51,10 @@ class Refill:
         self._view = view
         self._has_anti_entropy = has_anti_entropy
         self._has_joined = False
-        self._uncompared = set(
-            (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
-        )
+        stored = (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
+        self._uncompared = {*stored} - {_ANYWHERE}
+        self._asks_all = _ANYWHERE in stored
+        self._listed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
     def _on_placement(self) -> None:
@@ -79,6 +86,11 @@ class Refill:
         with contextlib.suppress(Overloaded):  # `joined` and `compared` save it again
             self._save()
 
+    def move_was_missed(self) -> None:
+        """This node serves partitions that it did not copy, and that any other may still hold."""
+        self._asks_all = True
+        self.disk_was_lost()
+
     def joined(self) -> None:
         """This node has joined, so it knows the nodes that hold partitions.
 
@@ -90,15 +102,29 @@ class Refill:
             self._list_others()
             self._save()
 
+    async def sources(self) -> list[NodeId]:
+        """The nodes left to compare with; waits until there are some."""
+        await self._listed.wait()
+        if not self._uncompared:
+            self._listed.clear()
+        return sorted(map(NodeId, self._uncompared))
+
+    def partitions_of(self, source: NodeId) -> Sequence[int]:
+        """The partitions to copy from a node."""
+        view = self._view
+        if view.is_removed(source):
+            return ()
+        if self._asks_all:
+            return [p for p, nodes in enumerate(view.placement.replicas) if view.me in nodes]
+        return view.ring.shared(view.me, N_MAX).get(source, ())
+
     def compared(self, node: NodeId) -> None:
-        """All keys shared with a node were compared, and missing data was copied."""
+        """All that was missing was copied from a node."""
         if node not in self._uncompared:
             return
         self._uncompared.discard(node)
-        self._uncompared -= {
-            name for name in self._uncompared if self._view.is_removed(NodeId(name))
-        }
         if not self._uncompared:
+            self._asks_all = False
             log.info(
                 "this node was compared with all others, and its answers count for reads again"
             )
@@ -109,6 +135,8 @@ class Refill:
         """Whether this node may have lost data of an encoded key."""
         if self.is_over:
             return False
+        if self._asks_all:
+            return True
         bucket_type, bucket, _ = decode_key(key)
         properties = self._view.properties.known(Bucket(bucket_type, bucket))
         if properties is None or _ALL_OTHERS in self._uncompared or not self._uncompared:
@@ -117,15 +145,18 @@ class Refill:
         return not self._uncompared.isdisjoint(primaries)
 
     def _list_others(self) -> None:
-        self._uncompared = {*map(str, self._view.partners())}
+        view = self._view
+        self._uncompared = {*map(str, view.peers() if self._asks_all else view.partners())}
+        self._listed.set()
         log.warning(
-            "the disk was lost: the answers of this node do not count for reads until it was"
+            "data is missing: the answers of this node do not count for reads until it was"
             " compared with the others",
             extra={"others": " ".join(sorted(self._uncompared))},
         )
 
     def _save(self) -> None:
-        named = " ".join(sorted(self._uncompared)).encode()
+        mark = [_ANYWHERE] if self._asks_all and self._uncompared else []
+        named = " ".join([*mark, *sorted(self._uncompared)]).encode()
         self._engine.commit([Put(Table.META, _META_KEY, named)], _ignore)
 
 

@@ -19,11 +19,12 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.restore import Restore
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.base import Fence, Request
 from dynamo.rpc.server import Respond
 
 
@@ -31,12 +32,18 @@ class Dispatch:
     """The table of handlers, and the checks that every request passes."""
 
     def __init__(
-        self, view: ClusterView, epochs: Epochs, transfer: Transfer, own: OwnRecord
+        self,
+        view: ClusterView,
+        epochs: Epochs,
+        transfer: Transfer,
+        own: OwnRecord,
+        restore: Restore,
     ) -> None:
         self._view = view
         self._epochs = epochs
         self._transfer = transfer
         self._own = own
+        self._restore = restore
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -56,6 +63,8 @@ class Dispatch:
                 raise NotReady(f"{peer} was removed from the cluster")
             if self._own.removed:
                 raise NotReady(f"{self._view.me} was removed from the cluster")
+        if not self._restore.is_accepted and request.fence is not Fence.NONE:
+            raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
         self._epochs.check(request)
         self._handlers_for_peers[type(request)](request, Asked(peer, deadline_s, respond))
 

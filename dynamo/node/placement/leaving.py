@@ -1,7 +1,7 @@
 """The end of a node that an operator let leave.
 
 1. It stays a replica until its partitions have moved. From then on it stores nothing new.
-2. It drops its copies once their replicas confirm them (`repair/orphans.py`), and gives its hints
+2. It drops its copies once their replicas confirm them (`sync/orphans.py`), and gives its hints
    for nodes that are away to others.
 3. It refuses clients, finishes their requests, and says that it is empty.
 4. The next placement lists it as gone, and the process ends. Its name stays removed.
@@ -43,6 +43,7 @@ class Leaving(Part):
         is_dismissed: this node leaves and is no replica any more, so it must store nothing new.
         is_closed: it holds nothing, and takes no requests of clients.
         is_empty: it has finished their requests too.
+        obstacle: why a hint could not be handed over; "" if none is left for that reason.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Leaving(Part):
         call_timeout_s: float,
     ) -> None:
         self.is_dismissed = self.is_closed = self.is_empty = False
+        self.obstacle = ""
         self._view = view
         self._trees = trees
         self._hints = hints
@@ -66,6 +68,7 @@ class Leaving(Part):
         self._requests_at_work = requests_at_work
         self._take_writes = take_writes
         self._call_timeout_s = call_timeout_s
+        self._is_hint_refused = False
         self._dismissed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
@@ -91,6 +94,7 @@ class Leaving(Part):
         await asyncio.sleep(CHECK_S)
         try:
             await self._pass_hints_on()
+            self.obstacle = "holds hints that too few nodes take" if self._is_hint_refused else ""
             ring, was_empty = self._view.ring, self._holds_nothing()
             await committed(self._trees.barrier)
             if (
@@ -109,6 +113,7 @@ class Leaving(Part):
         return self._hints.is_empty and not any(root_of(self._trees, p) for p in partitions)
 
     async def _pass_hints_on(self) -> None:
+        self._is_hint_refused = False
         for target in sorted(self._hints.targets()):
             after = 0
             while self.is_dismissed and (rows := self._hints.rows(target, after, HINTS_AT_ONCE)):
@@ -132,6 +137,7 @@ class Leaving(Part):
             if not missing:
                 self._hints.drop(target, key, state, lambda _error: None)  # or it is found again
                 return
+        self._is_hint_refused = True
 
     def _keepers(self, target: NodeId, key: bytes) -> list[NodeId]:
         """Who may take a hint: its target if that is a primary, stand-ins, the other primaries."""

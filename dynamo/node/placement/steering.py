@@ -45,7 +45,11 @@ JOINER_AWAY_S_MAX: Final = 600.0
 
 
 class Steering(Part):
-    """Proposes what is due, if this node is the one to do so."""
+    """Proposes what is due, if this node is the one to do so.
+
+    Attributes:
+        obstacle: why what is due could not be decided; "" if nothing failed.
+    """
 
     def __init__(
         self,
@@ -55,6 +59,7 @@ class Steering(Part):
         clock_s: Callable[[], float],
         wave_bytes_max: int = WAVE_BYTES_MAX,
     ) -> None:
+        self.obstacle = ""
         self._view = view
         self._surveys = surveys
         self._proposer = proposer
@@ -74,6 +79,7 @@ class Steering(Part):
         return {"steering": self.step}
 
     def _on_placement(self) -> None:
+        self.obstacle = ""
         self._changed_s = self._clock_s()
         self._news.set()
 
@@ -114,11 +120,14 @@ class Steering(Part):
             wave_bytes_max=self._wave_bytes_max,
         )
         if wanted is None:
+            self.obstacle = ""
             return not may_admit or _is_under_way(survey)
         try:
             await self._proposer.decide(survey.placement, wanted)
         except DynamoError as error:
             log.info("the next placement is not decided", extra={"reason": str(error)})
+            if survey.placement is self._view.placement:
+                self.obstacle = f"cannot get the next placement decided: {error}"
         return True
 
     def _overdue(self, survey: Survey, now_s: float) -> list[NodeId]:

@@ -53,12 +53,7 @@ EXCHANGE_S_MAX = 60.0
 
 
 class AntiEntropy(Part):
-    """Compares this node with its peers.
-
-    Attributes:
-        on_whole: called with a peer after all shared keys were compared and repaired.
-        is_urgent: tells whether every epoch makes all peers due, as during a refill.
-    """
+    """Compares this node with its peers."""
 
     def __init__(
         self,
@@ -76,8 +71,6 @@ class AntiEntropy(Part):
         interval_s: float,
         call_timeout_s: float,
     ) -> None:
-        self.on_whole: list[Callable[[NodeId], None]] = []
-        self.is_urgent: Callable[[], bool] = lambda: False
         self._view = view
         self._trees = trees
         self._answers = answers
@@ -114,7 +107,7 @@ class AntiEntropy(Part):
             await woken(self._wake, self._interval_s)
 
     def _on_placement(self) -> None:
-        if self._view.placement.targets and self._reachable and not self.is_urgent():
+        if self._view.placement.targets and self._reachable:
             return  # a move has many epochs, and compares what moves by itself
         self._reachable.clear()
         self._wake.set()
@@ -156,9 +149,7 @@ class AntiEntropy(Part):
         return left
 
     async def _exchange(self, peer: NodeId) -> bool:
-        ring = self._view.ring
         room = KEYS_MAX
-        is_whole = True
         waiting = set(self._trees.ns()) or {ANY_N}
         compared: set[int] = set()
         while waiting:
@@ -168,15 +159,11 @@ class AntiEntropy(Part):
             pages = comparison.differences()
             async with contextlib.aclosing(pages):
                 async for page in pages:
-                    is_whole &= await self._repair_all(peer, page)
+                    await self._repair_all(peer, page)
                     room -= len(page)
                     if room <= 0:
                         return True
-            is_whole &= comparison.is_whole
             waiting = (waiting | comparison.ns) - compared
-        if is_whole and ring is self._view.ring:
-            for callback in self.on_whole:
-                callback(peer)
         return False
 
     def comparison(self, peer: NodeId, n: int) -> Comparison:
@@ -209,14 +196,13 @@ class AntiEntropy(Part):
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> bool:
-        """Repair all keys that can be repaired. Returns whether these are all.
+    async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> None:
+        """Repair all keys that can be repaired.
 
         Raises:
             PeerError: the peer is lost.
             Overloaded: the peer or this node is overloaded.
         """
-        all_repaired = True
         # What a node lost with its disk comes in pages. If a key fails, each is tried by itself.
         with contextlib.suppress(CodecError, Overloaded, StorageError):
             lacking = [difference.key for difference in differences if not difference.ours]
@@ -234,12 +220,10 @@ class AntiEntropy(Part):
                 if isinstance(outcome, PeerError | Overloaded):
                     raise outcome
                 if isinstance(outcome, DynamoError):
-                    all_repaired = False
                     self._counters.exchange_keys_failed += 1
                     _log_failure(peer, outcome)
                 elif isinstance(outcome, BaseException):
                     raise outcome
-        return all_repaired
 
     async def _repair(self, peer: NodeId, difference: Difference) -> None:
         """Send each side what it lacks of a key.

@@ -179,7 +179,6 @@ class Comparison:
 
     Attributes:
         partitions: the partitions that are compared; fewer than given if a side cannot compare all.
-        is_whole: whether everything was compared; valid at the end.
         ns: all n for which a side has keys; valid once the comparison has begun.
     """
 
@@ -211,7 +210,6 @@ class Comparison:
             epoch: of the placement that both sides have to know.
         """
         self.partitions = list(partitions)
-        self.is_whole = True
         self.ns: set[int] = set()
         self._sides = (ours, theirs)
         self._n = n
@@ -233,7 +231,6 @@ class Comparison:
         descent.answer(*roots)
         while asked := descent.asked:
             descent.answer(*await self._read(asked))
-        self.is_whole &= descent.is_whole
         differing = sorted(descent.differing, key=lambda node: _first_leaf(node, nodes))
         chunks = [
             differing[start : start + LISTED_NODES_MAX]
@@ -261,7 +258,6 @@ class Comparison:
             if not absent:
                 return ours.digests, theirs.digests
             self.partitions = [p for p in self.partitions if p not in absent]
-            self.is_whole = False
         raise NotReady("the trees are not settled")
 
     async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:

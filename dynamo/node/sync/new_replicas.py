@@ -1,9 +1,12 @@
 """Makes this node a complete replica of the partitions that move to it.
 
 This is rule 3 of `core/cluster/placement.py`: each new replica, also one that is an old one too,
-compares with each old one and fetches what it lacks. Equal roots of the hash trees settle that with
-one message. Otherwise the old replica lists its keys with their digests. One pass is enough
-although writes go on, since these need a quorum of the new set by then.
+compares with each old one and fetches what it lacks. One pass is enough although writes go on,
+since these need a quorum of the new set by then.
+
+A node that keeps its place may leave that out, and does if its disk is full. Each old replica that
+goes is replaced by one that has everything, so no write ends on fewer replicas than it had. Without
+this, full nodes that missed some writes would hold up the move that makes room on them.
 
 Nothing but the data is kept on disk. After a restart the node compares again, and fetches only what
 is still missing.
@@ -13,21 +16,17 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError, NotReady, ProtocolError
-from dynamo.node.calls import Send, call, committed
+from dynamo.core.moves.survey import sources_of
+from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, root_of
-from dynamo.node.sync.pulling import Pulling
-from dynamo.rpc.messages.sync import ListPartition, PartitionPage
-from dynamo.storage.objects import ObjectStore
-from dynamo.storage.trees import Trees
+from dynamo.node.sync.partition_copier import PartitionCopier
 
 log = logging.getLogger(__name__)
 
@@ -44,12 +43,16 @@ class _Copy:
     Attributes:
         stage: the epoch in which it got its sets.
         is_new: whether this node is not among its old replicas.
-        sources: the old replicas left to compare with, and the place after which that goes on.
+        keeps_place: whether it is to hold no keys that it was not to hold before.
+        all_sources: the nodes to compare with.
+        sources: those that are left, and the place after which the comparison goes on.
     """
 
     stage: int
     is_new: bool
-    sources: dict[NodeId, bytes] = field(default_factory=dict)
+    keeps_place: bool
+    all_sources: frozenset[NodeId]
+    sources: dict[NodeId, bytes]
 
 
 class Copying(Part):
@@ -62,26 +65,14 @@ class Copying(Part):
     """
 
     def __init__(
-        self,
-        view: ClusterView,
-        trees: Trees,
-        objects: ObjectStore,
-        pulling: Pulling,
-        send: Send,
-        clock_s: Callable[[], float],
-        *,
-        call_timeout_s: float,
+        self, view: ClusterView, copier: PartitionCopier, clock_s: Callable[[], float]
     ) -> None:
         self.obstacle = ""
         self.copies = 0
         self.copying_s = 0.0
         self._view = view
-        self._trees = trees
-        self._objects = objects
-        self._pulling = pulling
-        self._send = send
+        self._copier = copier
         self._clock_s = clock_s
-        self._call_timeout_s = call_timeout_s
         self._keys_copied = 0
         self._moving: dict[int, _Copy] = {}
         self._queued = 0
@@ -123,9 +114,15 @@ class Copying(Part):
             if me not in nodes:
                 continue
             copy, stage = before.get(partition), placement.changed[partition]
-            if copy is None or copy.stage != stage:
-                sources = dict.fromkeys(self._sources(placement, partition), b"")
-                copy = _Copy(stage, me not in placement.replicas[partition], sources)
+            old, sources = placement.replicas[partition], self._sources(placement, partition)
+            if copy is None or copy.stage != stage or not copy.all_sources.issuperset(sources):
+                keeps_place = (
+                    partition not in placement.resizing
+                    and len(old) == len(nodes)
+                    and me in old[: nodes.index(me) + 1]
+                )
+                left = dict.fromkeys(sources, b"")
+                copy = _Copy(stage, me not in old, keeps_place, frozenset(sources), left)
             for node in placement.gone:
                 copy.sources.pop(node, None)
             self._moving[partition] = copy
@@ -139,13 +136,13 @@ class Copying(Part):
         self._changed.set()
 
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
-        """The old replicas. Nearly all data comes from the first one.
+        """The nodes to compare with. Nearly all data comes from the first one.
 
         That is the one which drops its copy afterwards, and then finds it in the system's cache.
         A node that leaves is not preferred: it would be the only source of the whole move.
         """
         dropping = placement.staying.difference(placement.targets[partition])
-        others = [node for node in placement.replicas[partition] if node != self._view.me]
+        others = [node for node in sources_of(placement, partition) if node != self._view.me]
         return sorted(others, key=lambda node: node not in dropping)
 
     async def step(self) -> None:
@@ -172,8 +169,11 @@ class Copying(Part):
                     self._failed.discard(source)
                     self.obstacle = ""
                 except DynamoError as error:
+                    if isinstance(error, NoRoom) and copy.keeps_place:
+                        copy.sources.clear()
+                        break
                     self._failed.add(source)
-                    self.obstacle = f"cannot copy from {source}: {error}"[:200]
+                    self.obstacle = f"cannot copy from {source}: {error}"
                     log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
             if copy.is_new and not copy.sources:
                 now_s = self._clock_s()
@@ -188,34 +188,9 @@ class Copying(Part):
             DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
         while source in copy.sources and self._moving.get(partition) is copy:
-            page = await self._listed(partition, source, copy.sources[source])
-            listed = zip(page.keys, page.digests, strict=True)
-            lacking = [key for key, digest in listed if self._lacks(key, digest)]
-            await self._pulling.pause(len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
-            pulled = await self._pulling.pull(source, lacking)
+            pulled, last = await self._copier.copy_page(partition, source, copy.sources[source])
             self._keys_copied += pulled
-            if page.last and source in copy.sources:
-                copy.sources[source] = page.last
+            if last and source in copy.sources:
+                copy.sources[source] = last
             else:
                 copy.sources.pop(source, None)
-
-    async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
-        trees, root = self._trees.trees_of(partition), root_of(self._trees, partition)
-        request = ListPartition(partition, root, after, self._view.ring.epoch)
-        page = await call(self._send, source, request, self._call_timeout_s)
-        if len(page.keys) != len(page.digests):
-            raise ProtocolError("not a page of keys")
-        if page.last and page.last <= after:
-            raise ProtocolError("a page does not continue the one before")
-        if trees and not after:
-            # The root counts changes that are not durable yet. If one fails, the trees are dropped.
-            await committed(self._trees.barrier)
-            if self._trees.trees_of(partition) is not trees:
-                raise NotReady("the hash trees are being loaded")
-        return page
-
-    def _lacks(self, key: bytes, digest: int) -> bool:
-        if self._trees.index.digest(key) == digest and not self._objects.is_lost(key):
-            return False
-        primaries = self._view.primaries(key)
-        return self._view.me in primaries or not primaries

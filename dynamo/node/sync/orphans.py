@@ -3,15 +3,19 @@
 An orphan is dropped only after every primary has confirmed it. Nearly always they have it already,
 and one question settles a page of keys. But a hint or a repair may arrive after its key has moved
 on, and be the only copy of a write.
+
+Keys that have just moved are kept for a while, because the backups of their new replicas may have
+been made a moment before these had them (`core/backups.py`).
 """
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError, Overloaded, PeerError, ProtocolError
+from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError
 from dynamo.node.calls import Send, call, committed, give
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
@@ -29,7 +33,11 @@ CHECK_S = 2.0
 
 
 class Orphans(Part):
-    """Drops the orphans of this node."""
+    """Drops the orphans of this node.
+
+    Attributes:
+        obstacle: why some were left in the last round; "" if none that was due was.
+    """
 
     def __init__(
         self,
@@ -39,9 +47,12 @@ class Orphans(Part):
         send: Send,
         pacer: Pacer,
         counters: Counters,
+        clock_s: Callable[[], float],
         *,
+        keep_s: float,
         call_timeout_s: float,
     ) -> None:
+        self.obstacle = ""
         self._view = view
         self._trees = trees
         self._objects = objects
@@ -49,6 +60,10 @@ class Orphans(Part):
         self._pacer = pacer
         self._counters = counters
         self._call_timeout_s = call_timeout_s
+        self._clock_s = clock_s
+        self._aged_epoch = 1
+        self._ageing: deque[tuple[float, int]] = deque()  # until when, and which epoch
+        view.on_placement.append(lambda: self._ageing.append((clock_s() + keep_s, view.ring.epoch)))
 
     def handlers(self) -> Handlers:
         return {
@@ -72,20 +87,37 @@ class Orphans(Part):
     async def step(self) -> None:
         """Look for orphans, and drop those whose primaries can be reached."""
         await asyncio.sleep(CHECK_S)
+        while self._ageing and self._ageing[0][0] <= self._clock_s():
+            _, self._aged_epoch = self._ageing.popleft()
+        obstacle = ""
         for partition, n in self.found():
             try:
                 await self._drop_all(partition, n)
             except DynamoError as error:
-                log.info("orphans are kept", extra={"partition": partition, "reason": str(error)})
+                obstacle = f"cannot hand over partition {partition}: {error}"
+                log.debug("orphans are kept", extra={"reason": obstacle})
+        if not obstacle and (left := [p for p, n in self.found() if self._is_due(p, n)]):
+            obstacle = f"holds keys of partition {left[0]} that are damaged, or are refused"
+        self.obstacle = obstacle
 
     def found(self) -> list[tuple[int, int]]:
-        """Each partition and n with keys of which this node is not a replica."""
+        """Each partition and n with keys of which this node may not be a replica."""
         return [
             (partition, n)
             for partition in range(self._view.ring.partitions)
-            for n, tree in sorted((self._trees.trees_of(partition) or {}).items())
-            if tree.root and self._others(partition, n)
+            for n in self._ns_in(partition)
+            if self._others(partition, n)
         ]
+
+    def _ns_in(self, partition: int) -> list[int]:
+        """The numbers of replicas of the keys here. Those of an unknown type have the highest."""
+        ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
+        placement = self._view.ring.placement
+        return sorted({*ns, placement.n_max}) if ns and placement else []
+
+    def _is_due(self, partition: int, n: int) -> bool:
+        is_aged = self._view.ring.changed(partition) <= self._aged_epoch
+        return is_aged and bool(self._others(partition, n))
 
     def _others(self, partition: int, n: int) -> tuple[NodeId, ...]:
         """The primaries of some keys, if these are settled on other nodes."""
@@ -97,9 +129,10 @@ class Orphans(Part):
 
     async def _drop_all(self, partition: int, n: int) -> None:
         after, more = b"", True
-        while more and (primaries := self._others(partition, n)):
-            if not self._view.reachable.issuperset(primaries):
-                return
+        while more and self._is_due(partition, n):
+            primaries = self._others(partition, n)
+            if silent := [node for node in primaries if node not in self._view.reachable]:
+                raise NotReady(f"no answer from {', '.join(silent)}")
             stage = self._view.ring.changed(partition)
             confirmed, after = await self._page(partition, after, primaries)
             more = bool(after)
@@ -124,9 +157,11 @@ class Orphans(Part):
         self._objects.prefetch([key for _, key, _ in entries if key], PAGE_BYTES_MAX, fetched.set)
         await fetched.wait()
         digests, size_bytes = {}, 0
+        replicas = self._view.placement.replicas[partition]
         for place, key, _ in entries:
             after = place
-            if key and self._view.primaries(key) == primaries and (state := self._objects.get(key)):
+            is_theirs = key and (self._view.primaries(key) or replicas) == primaries
+            if key and is_theirs and (state := self._objects.get(key)):
                 digests[key] = state_digest(key, state)
                 if (size_bytes := size_bytes + len(state)) > PAGE_BYTES_MAX:
                     more = True

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from dynamo.config import ClusterConfig, NodeConfig, Seed
+from dynamo.core.backups import Backup
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Address, NodeId
@@ -87,6 +88,7 @@ class Machine:
         node_id: of its node; the same, unless somebody made a mistake.
         disk: what is durable.
         lineage: remembers which data that is; this part of the disk never lies.
+        backup: the one that its disk began as, if any.
         level_lock: the format of its data.
         level_max: the highest level that its program knows.
         seeds: the machines that its settings name, by their nodes; None for the first of the world.
@@ -107,6 +109,7 @@ class Machine:
         self.node_id = node_id or name
         self.disk = Disk()
         self.lineage = LineageMemory()
+        self.backup: Backup | None = None
         self.level_lock = MemoryLevelLock()
         self.level_max = LEVEL_MAX
         self.seeds: dict[NodeId, str] | None = None
@@ -204,6 +207,7 @@ class World:
                 lineage=machine.lineage,
                 level_lock=machine.level_lock,
                 level_max=machine.level_max,
+                backup=machine.backup,
                 wire=wire,
                 rng=self.rng(f"node/{label}"),
                 wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
@@ -318,6 +322,7 @@ class World:
         self.trace.note(f"{name} loses its disk")
         machine.disk.wipe()
         machine.lineage = LineageMemory()
+        machine.backup = None
         machine.level_lock = MemoryLevelLock()
         machine.lies = False
         machine.lost_s = self.loop.time()

@@ -1,0 +1,46 @@
+"""Which backups of single nodes belong together, and so restore a whole cluster.
+
+Between the backups of two nodes, a key may move from the later one to the earlier one, or be
+deleted and its tombstone collected. Restored together, they would lose the key or bring it back.
+So a node keeps what it has handed over, copies and tombstones, for `window_s` at least. And
+backups belong together if the data of none changed later than that after another was made.
+
+Each restored node gossips when the data of its backup last changed. The latest instant wins.
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from dynamo.core.cluster.facts import BACKUP, Fact
+
+NAME: Final = BACKUP + b"ackup"
+"""The name of the only fact of this kind."""
+
+_Instant = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+_INSTANT_BYTES: Final = 8
+
+
+def window_s(stragglers_s_max: float) -> float:
+    """How far apart the backups of a cluster may be: one wait of `tombstones/collector.py`."""
+    return 3 * stragglers_s_max
+
+
+class Backup(msgspec.Struct, frozen=True, kw_only=True):
+    """The time during which a node's data was what its backup holds, by the wall clock.
+
+    Attributes:
+        changed_at_ms: the last write before the backup.
+        made_at_ms: when the backup began.
+    """
+
+    changed_at_ms: _Instant
+    made_at_ms: _Instant
+
+    def to_fact(self) -> Fact:
+        """What the other restored nodes must know of it."""
+        return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
+
+    def behind_s(self, newest: Fact) -> float:
+        """How long after this backup the data of another one changed."""
+        return (int.from_bytes(newest.version[:_INSTANT_BYTES], "big") - self.made_at_ms) / 1000

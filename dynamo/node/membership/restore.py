@@ -1,0 +1,90 @@
+"""What a node does about the backup that it was started on (`core/backups.py`).
+
+It stops if that is too old for the backups of the others. If it is only a little older, a move may
+have ended in between: the node then finds that it serves partitions which it has not copied. Their
+former replicas still have them, so it is refilled from all nodes.
+"""
+
+from collections.abc import Callable, Collection
+
+from dynamo.core.backups import NAME, Backup
+from dynamo.core.cluster.placement import Placement
+from dynamo.errors import StartupError
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.refill import Refill
+from dynamo.storage.disk.backup_file import BACKUP_FILE
+
+
+class Restore:
+    """Compares this node's backup with those of the others; does nothing without one.
+
+    Attributes:
+        refusal: why this node must stop; "" if it may go on.
+        is_accepted: whether its data may be compared with that of others.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        refill: Refill,
+        gossip: Gossip,
+        backup: Backup | None,
+        *,
+        window_s: float,
+        copied: Callable[[], Collection[int]],
+    ) -> None:
+        """`copied` returns the moving partitions that this process has finished copying."""
+        self.refusal = ""
+        self.is_accepted = backup is None
+        self._view = view
+        self._gossip = gossip
+        self._refill = refill
+        self._backup = backup
+        self._window_s = window_s
+        self._copied = copied
+        self._placement: Placement | None = None
+
+    def announce(self) -> None:
+        """Begin, once the facts on disk are loaded."""
+        if self._backup is None:
+            return
+        view, backup = self._view, self._backup
+        self._placement = view.ring.placement
+        view.on_placement.insert(0, self._check_copies)  # before `copied` follows the placement
+        view.on_change.append(lambda _fact: self._check_age(backup))
+        view.learn(backup.to_fact())
+        self._check_age(backup)
+
+    async def compare(self) -> None:
+        """This node has heard all facts. Let older backups hear of it before data is exchanged.
+
+        Raises:
+            StartupError: its own backup is too old.
+        """
+        if self._backup is not None:
+            await self._gossip.push(self._backup.to_fact(), peers_max=FACTS_MAX)
+        if self.refusal:
+            raise StartupError(self.refusal)
+        self.is_accepted = True
+
+    def _check_age(self, backup: Backup) -> None:
+        newest = self._view.facts.get(NAME)
+        if newest is not None and (behind_s := backup.behind_s(newest)) > self._window_s:
+            self.is_accepted = False
+            self.refusal = (
+                f"its backup is {behind_s:,.0f} s older than that of another node, and the most is"
+                f" {self._window_s:g} s: keys could be missing, and deleted ones return. Restore"
+                " backups that were begun together, or start this node with an empty data_dir; to"
+                f" use this backup anyway, delete its {BACKUP_FILE}"
+            )
+
+    def _check_copies(self) -> None:
+        before, now = self._placement, self._view.placement
+        self._placement, copied = now, {*self._copied()}
+        if any(
+            self._view.me in nodes and partition not in copied
+            for partition, nodes in enumerate(now.replicas)
+            if before is None or before.replicas[partition] != nodes
+        ):
+            self._refill.move_was_missed()

@@ -1,0 +1,34 @@
+"""The file by which a data directory knows that it is a backup, and of when."""
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dynamo.core.backups import Backup
+from dynamo.errors import StartupError
+
+BACKUP_FILE: Final = "backup.json"
+
+
+def encode_backup(backup: Backup) -> bytes:
+    """The content of the file."""
+    return msgspec.json.format(msgspec.json.encode(backup)) + b"\n"
+
+
+def read_backup(directory: Path) -> Backup | None:
+    """The backup that a data directory began as; None if it began otherwise.
+
+    Raises:
+        StartupError: the file cannot be read.
+    """
+    path = directory / BACKUP_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Backup)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise StartupError(
+            f"{path} cannot be read: {error}; delete it, and the node starts without checking that"
+            " the backups of all nodes belong together"
+        ) from error

@@ -1,0 +1,81 @@
+"""Clusters that start on backups which were made of one node after the other."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DynamoError
+from tests.simulation.support.asking import BUCKET, delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders
+from tests.simulation.support.restoring import backed_up, put_back
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+WINDOW_S = 6
+THREE = Options(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=WINDOW_S / 3))
+KEYS = [key_of(f"k{number}") for number in range(30)]
+
+
+async def first_answer(world, key, quorum):
+    while True:
+        try:
+            return seen_in(await get(world, "n1", key, quorum)).values
+        except DynamoError:
+            await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize(("joiners", "n"), [(3, 3), (1, 1)])
+def test_backups_made_around_a_move_restore_every_key_and_no_read_misses_one(joiners, n):
+    async def scenario(world):
+        await world.start_all()
+        bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
+        await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": n}))
+        await world.all_well()
+        for key in KEYS:
+            await put(world, "n1", key, "v", WriteQuorum(n=n, w=n, sloppy=False))
+        old, new = world.names, [world.add_machine() for _ in range(joiners)]
+        await asyncio.gather(*map(world.start, new))
+        await until(lambda: all(world.machines[name].serving for name in new), within_s=10)
+        copies = backed_up(world, new)
+        await asyncio.sleep(WINDOW_S - 0.1)
+        assert not world.unwell(), "the move is over"
+        put_back(world, copies | backed_up(world, old))
+        await world.start_all()
+        quorum = ReadQuorum(n=n, r=n // 2 + 1, sloppy=False)
+        assert [await first_answer(world, key, quorum) for key in KEYS] == [{"v"}] * len(KEYS)
+
+    in_world(1, THREE, scenario)
+
+
+async def with_one_old_backup(world):
+    """The backup of n3 has keys that were deleted and collected before those of the others."""
+    await world.start_all()
+    read, write = ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
+    for key in KEYS:
+        await put(world, "n1", key, "v", write)
+    monday = backed_up(world, ["n3"])
+    for key in KEYS:
+        await delete(world, "n1", key, read, write)
+    await until(lambda: not any(holders(world, key) for key in KEYS), within_s=120, every_s=1)
+    put_back(world, monday | backed_up(world, ["n1", "n2"]))
+
+
+@pytest.mark.parametrize("first", [["n3"], ["n1", "n2"], []], ids=["old", "new", "together"])
+def test_a_backup_from_another_day_stops_its_node_and_brings_no_key_back(first):
+    async def scenario(world):
+        await with_one_old_backup(world)
+        await asyncio.gather(*map(world.start, first))
+        await asyncio.sleep(4)
+        await asyncio.gather(*(world.start(name) for name in world.names if name not in first))
+        await asyncio.sleep(8)
+        assert [name for name in world.names if world.machines[name].serving] == ["n1", "n2"]
+        assert "backup.json" in world.machines["n3"].gave_up
+        assert all(holders(world, key) == {"n3"} for key in KEYS)
+
+    in_world(1, replace(THREE, seeds=3), scenario)

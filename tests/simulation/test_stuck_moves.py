@@ -1,0 +1,208 @@
+"""Moves and refills that meet full disks, changed settings or dead nodes: they end, or say why."""
+
+import asyncio
+import contextlib
+import itertools
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.moves.changes import Changes
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DynamoError
+from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders
+from tests.simulation.support.links import Cut
+from tests.simulation.support.reshaping import changed, left_behind
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+THREE = Options(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=2.0))
+FOUR = replace(THREE, nodes=4)
+KEYS = [key_of(f"k{number}") for number in range(40)]
+ALL = WriteQuorum(n=3, w=3, sloppy=False)
+FULL_DISK = ["a write could not be stored"]
+
+
+async def write(world, keys, quorum=ALL, at="n1"):
+    await asyncio.gather(*(put(world, at, key, "v", quorum, bytes_min=1000) for key in keys))
+
+
+async def missed(world, at, quorum):
+    states = await asyncio.gather(*(get(world, at, key, quorum) for key in KEYS))
+    return sum(not seen_in(state).values for state in states)
+
+
+async def waits(world):
+    status = await world.call("n1", lambda node: node.elasticity.plans.status())
+    return {wait.node: wait.reason for wait in status.waits}
+
+
+async def set_n_val(world, n):
+    bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
+    await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": n}))
+
+
+def split(world, side, others):
+    for one, other in itertools.product(side, others):
+        world.network.cut(one, other, Cut.REFUSE)
+        world.network.cut(other, one, Cut.REFUSE)
+
+
+def fill(world, names):
+    for name in names:
+        disk = world.machines[name].disk
+        disk.bytes_max = disk.held_bytes
+
+
+# -- full disks ----------------------------------------------------------------------------------
+
+
+def test_full_nodes_go_on_answering_while_a_node_joins():
+    async def scenario(world):
+        await world.start_all()
+        await write(world, KEYS)
+        world.machines["n4"].disk.full = world.machines["n5"].disk.full = True
+        await world.start(world.add_machine())
+        await until(lambda: world.node("n4").ring.epoch > 1, within_s=10)
+        assert await missed(world, "n4", ReadQuorum(n=3, r=3, sloppy=False)) == 0
+        await world.all_well()
+
+    in_world(1, replace(THREE, nodes=5), scenario, excused=FULL_DISK)
+
+
+@pytest.mark.slow
+def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
+    async def scenario(world):
+        await world.start_all()
+        await write(world, KEYS + [key_of(f"more{number}") for number in range(400)])
+        for name in world.names:  # the last one with room takes these alone
+            fill(world, world.names)
+            world.machines[name].disk.bytes_max = 2**40
+            for number in range(32):
+                with contextlib.suppress(DynamoError):
+                    await put(world, name, key_of(f"{name}-{number}"), "v", ALL)
+            fill(world, [name])
+        await world.start(world.add_machine())
+        await world.all_well(within_s=120)
+        await until(lambda: all(m.disk.room_bytes for m in world.machines.values()), within_s=20)
+        await write(world, [key_of("again")])
+        assert await missed(world, "n4", ReadQuorum(n=3, r=3, sloppy=False)) == 0
+
+    no_hints = replace(THREE.settings, hinted_handoff=False)
+    in_world(1, replace(THREE, settings=no_hints), scenario, excused=FULL_DISK)
+
+
+def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():
+    async def scenario(world):
+        await world.start_all()
+        for machine in world.machines.values():
+            machine.disk.exhausted = True
+        await world.start(world.add_machine())
+        await asyncio.sleep(5)
+        assert "no room" in (await waits(world))["n1"]
+        await world.calm()
+        assert await waits(world) == {}
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_node_without_room_for_its_share_is_taken_in_only_once_it_has_it():
+    async def scenario(world):
+        await world.start_all()
+        await write(world, KEYS)
+        small, large = world.add_machine(), world.add_machine()
+        world.machines[small].disk.bytes_max = 20_000
+        await asyncio.gather(world.start(small), world.start(large))
+        await asyncio.sleep(5)
+        assert world.node("n1").ring.placement.voters == {"n1", "n2", "n3", large}
+        assert "free space" in (await waits(world))[small]
+        world.machines[small].disk.bytes_max = 50_000
+        await world.all_well()
+
+    in_world(1, THREE, scenario)
+
+
+# -- leaving -------------------------------------------------------------------------------------
+
+
+def test_a_leaver_hands_over_the_keys_of_a_type_that_was_dropped_from_the_settings():
+    async def scenario(world):
+        await world.start_all()
+        keys = [key_of(f"old/k{number}") for number in range(20)]
+        await write(world, keys)
+        for name in world.names:
+            await world.stop(name)
+        world.cluster = replace(world.cluster, bucket_types={})
+        await world.start_all()
+        await changed(world, Changes(leave=["n4"]))
+        await until(lambda: world.node("n1").view.is_removed("n4"), within_s=30)
+        world.retire("n4")
+        assert not left_behind(world)
+        assert all(holders(world, key) == {"n1", "n2", "n3"} for key in keys)
+
+    with_type = replace(FOUR.cluster, bucket_types={"old": {}})
+    in_world(1, replace(FOUR, cluster=with_type), scenario)
+
+
+def test_a_leaver_names_the_node_that_does_not_confirm_its_copies():
+    async def scenario(world):
+        await world.start_all()
+        await write(world, KEYS)
+        await changed(world, Changes(leave=["n4"]))
+        await until(lambda: world.node("n4").elasticity.leaving.is_dismissed, within_s=10)
+        split(world, ["n4"], ["n2"])
+        await asyncio.sleep(10)
+        assert "n2" in (await waits(world))["n4"]
+
+    in_world(1, FOUR, scenario)
+
+
+# -- another n_val -------------------------------------------------------------------------------
+
+
+def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
+    async def scenario(world):
+        await world.start_all()
+        split(world, ["n3"], ["n1", "n2"])
+        await asyncio.sleep(1)
+        await write(world, KEYS, WriteQuorum(n=3, w=2, sloppy=False))
+        world.crash("n2")
+        world.wipe("n2")
+        world.network.heal("n2", "n3")
+        world.network.heal("n3", "n2")
+        await set_n_val(world, 2)
+        await world.start("n2")
+        await until(lambda: world.machines["n2"].serving, within_s=30)
+        await until(lambda: world.node("n2").stores.refill.is_over, within_s=30)
+        assert all("n2" in holders(world, key) for key in KEYS)
+
+    in_world(1, THREE, scenario)
+
+
+def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
+    async def scenario(world):
+        await world.start_all()
+        for node in world.running():  # copying takes long, as with much data
+            node.maintenance.pulling.pause = lambda *_: asyncio.sleep(5)
+        await set_n_val(world, 5)
+        await until(lambda: all(n.ring.placement.resizing for n in world.running()), within_s=10)
+        split(world, ["n3"], [name for name in world.names if name != "n3"])
+        await asyncio.sleep(1)
+        await write(world, KEYS, WriteQuorum(n=5, w=3, sloppy=False))
+        world.retire("n1")
+        world.retire("n2")
+        world.network.heal_all()
+        for node in world.running():
+            del node.maintenance.pulling.pause
+        await asyncio.sleep(2)
+        await changed(world, Changes(dead=["n1", "n2"]), at="n4")
+        await world.all_well(within_s=60)
+        assert min(len(holders(world, key)) for key in KEYS) >= 3
+
+    no_repair = replace(THREE.settings, read_repair=False, anti_entropy=False)
+    in_world(1, replace(THREE, nodes=7, settings=no_repair), scenario)
