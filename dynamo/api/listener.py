@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.ids import Address
+from dynamo.ports import bind_all
 
 log = logging.getLogger(__name__)
 
@@ -24,7 +25,6 @@ PAUSE_S = 1.0
 """How long none is accepted after the system had no files or no memory for one."""
 
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-_NO_SUCH_ADDRESS: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 
 
 class Listener:
@@ -52,19 +52,11 @@ class Listener:
         found = await self._loop.getaddrinfo(
             address.host or None, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
-        for family, _, _, _, place in dict.fromkeys(found):
-            try:
-                port = socket.create_server(place, family=family, backlog=self._backlog)
-            except OSError as error:
-                if error.errno in _NO_SUCH_ADDRESS:  # `localhost` without IPv6, for one
-                    continue
-                await self.close()
-                raise
+        self.sockets = bind_all(found)
+        for port in self.sockets:
+            port.listen(self._backlog)
             port.setblocking(False)
-            self.sockets.append(port)
             self._watch(port)
-        if not self.sockets:
-            raise OSError(errno.EADDRNOTAVAIL, "this machine has no such address")
 
     async def close(self) -> None:
         """Accept the connections that wait, and no others. Returns when all have their protocol."""

@@ -16,11 +16,15 @@ NOT_MODIFIED = 304
 FAILED = 412
 
 _CACHED_CHARS_MAX = 256  # longer headers are not cached
-_TAG = re.compile(r'"([^"]*)"')
+_TAG = re.compile(r'(W/)?"([^"]*)"')
 _RANGE = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _QUALITY = re.compile(r"q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)", re.IGNORECASE)
 
 ANYTHING = "*/*"
+
+GZIP_TAG = "-gzip"
+"""Ends the ETag of a compressed answer, whose bytes differ from the plain ones (RFC 9110, 8.8.3.3).
+Conditions accept both tags."""
 
 
 # -- media types ---------------------------------------------------------------------------------
@@ -200,17 +204,17 @@ def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> 
         reading: whether the request is a read, which can be answered "not modified".
     """
     if_match = headers.get("If-Match")
-    if if_match is not None and not (current.exists and _names(if_match, current.tag)):
-        return FAILED
     if not current.exists:
-        return None
+        return None if if_match is None else FAILED
+    if if_match is not None and not _matching(if_match, current.tag, weak=False):
+        return FAILED
     modified_s = current.modified_at_ms // 1000
     before_s = seconds_of(headers.get("If-Unmodified-Since"))
-    if before_s is not None and modified_s > before_s:
+    if if_match is None and before_s is not None and modified_s > before_s:
         return FAILED
     if_none_match = headers.get("If-None-Match")
     if if_none_match is not None:
-        if _names(if_none_match, current.tag):
+        if _matching(if_none_match, current.tag, weak=True):
             return NOT_MODIFIED if reading else FAILED
         return None  # a tag is exact, so If-Modified-Since is ignored (RFC 9110, 13.1.3)
     since_s = seconds_of(headers.get("If-Modified-Since")) if reading else None
@@ -219,8 +223,17 @@ def unmet(headers: Headers, current: Current, *, now_ms: int, reading: bool) -> 
     return None
 
 
-def _names(tags: str, tag: str) -> bool:
-    return tags.strip() == "*" or tag in _TAG.findall(tags)
+def _matching(tags: str, tag: str, *, weak: bool) -> str | None:
+    """The form of `tag` that a header lists, if any. With `weak`, a tag marked `W/` counts too."""
+    if tags.strip() == "*":
+        return tag
+    listed = [one for marked, one in _TAG.findall(tags) if weak or not marked]
+    return next((one for one in listed if one.removesuffix(GZIP_TAG) == tag), None)
+
+
+def cached_tag(headers: Headers, tag: str) -> str | None:
+    """The form of `tag` under which the client has an answer already; None if it names none."""
+    return _matching(headers.get("If-None-Match", ""), tag, weak=True)
 
 
 def seconds_of(date: str | None) -> int | None:
@@ -235,6 +248,14 @@ def seconds_of(date: str | None) -> int | None:
 
 
 # -- ranges --------------------------------------------------------------------------------------
+
+
+def wanted_range(headers: Headers, tag: str) -> str | None:
+    """The header `Range`, unless `If-Range` says that the client has parts of other bytes.
+
+    Only the tag of the plain value matches. A date never does: two writes can share a second.
+    """
+    return headers.get("Range") if headers.get("If-Range", f'"{tag}"') == f'"{tag}"' else None
 
 
 def byte_range(wanted: str | None, size: int) -> tuple[int, int] | None:

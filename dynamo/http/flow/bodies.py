@@ -11,6 +11,9 @@ from dynamo.http.request import Request
 BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
 
+_PARTIAL = text(400, "Content-Range is not supported: send the whole value in one request\n")
+"""RFC 9110, 14.5. `curl -C` resumes an upload with it, and the part would replace the value."""
+
 
 class BodyReader:
     """Reads the bodies of requests."""
@@ -28,13 +31,15 @@ class BodyReader:
 
     def whole(self, request: Request) -> bytes | Reply | None:
         """What `read` returns, if the whole body has arrived already; else None."""
+        if "Content-Range" in request.headers and not _is_all(request):
+            return _PARTIAL
         if not request.content.is_eof():
             return None
         body = request.content.read_nowait()
         return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
 
     async def read(self, request: Request, *, within_s: float = inf) -> bytes | Reply:
-        """The whole body, or the answer to a body that is too large, too slow or broken off.
+        """The whole body, or the answer to a body that is partial, too large, slow or broken.
 
         Args:
             request: whose body.
@@ -83,3 +88,9 @@ class BodyReader:
         return Overloaded(
             f"arriving bodies take more than {self._reading_bytes_max} bytes of memory"
         )
+
+
+def _is_all(request: Request) -> bool:
+    """Whether `Content-Range` says that the body is the whole value."""
+    size = request.content_length
+    return size is not None and request.headers["Content-Range"] == f"bytes 0-{size - 1}/{size}"

@@ -6,12 +6,14 @@ While eight of them wait or are being compressed, further large answers go out u
 """
 
 import asyncio
+import re
 import zlib
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
 
+from dynamo.http.negotiation import GZIP_TAG
 from dynamo.http.reply import VARY, VARY_SIBLINGS, Reply, Stream
 
 LEVEL: Final = 1
@@ -34,6 +36,7 @@ WAITING_MAX: Final = 8
 _BODY_AS_IT_IS: Final = frozenset({204, 206, 304})
 _ENCODED: Final = "\r\nContent-Encoding: "
 _VARY: Final = "\r\nVary: "
+_TAG: Final = re.compile(r'^(ETag: "[^"]*)"', re.MULTILINE)
 _HEAD: Final = "Content-Encoding: gzip\r\n"
 
 
@@ -53,13 +56,13 @@ class Compressor:
         if _ENCODED in "\r\n" + reply.head:
             return reply
         if isinstance(reply, Stream):
-            return Stream(_varied(reply.head) + _HEAD, self._pieces(reply.chunks))
+            return Stream(_packed_head(reply.head), self._pieces(reply.chunks))
         if not reply.body or reply.status in _BODY_AS_IT_IS:
             return reply
         if len(reply.body) > LOOP_BYTES_MAX and self._waiting >= WAITING_MAX:
             return reply
         body = await self._packed(_packer(), reply.body, zlib.Z_FINISH)
-        return reply._replace(head=_varied(reply.head) + _HEAD, body=body)
+        return reply._replace(head=_packed_head(reply.head), body=body)
 
     async def _pieces(self, chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
         """Compress each chunk to its end, so that a client can decode it as soon as it arrives."""
@@ -86,6 +89,10 @@ def _pack(packer: "zlib._Compress", body: bytes, flush: int) -> bytes:
 
 def _packer() -> "zlib._Compress":
     return zlib.compressobj(LEVEL, zlib.DEFLATED, _WINDOW_BITS, _MEMORY_LEVEL)
+
+
+def _packed_head(head: str) -> str:
+    return _varied(_TAG.sub(rf'\1{GZIP_TAG}"', head)) + _HEAD
 
 
 def _varied(head: str) -> str:

@@ -7,13 +7,16 @@ from dynamo.api.objects import Trace
 from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
 from dynamo.http.negotiation import (
+    GZIP_TAG,
     NOT_MODIFIED,
     accepts_anything,
     byte_range,
+    cached_tag,
     charset_admitted,
     form_for,
     has_read_conditions,
     unmet,
+    wanted_range,
 )
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
@@ -66,7 +69,8 @@ class ObjectReads:
         if not view.exists:
             return _deleted(view)
         if wanted.vtag is not None:
-            chosen = [entry for entry in view.values if vtag(entry[0]) == wanted.vtag]
+            tag = wanted.vtag.removesuffix(GZIP_TAG)  # clients take it from an ETag
+            chosen = [entry for entry in view.values if vtag(entry[0]) == tag]
             if not chosen:
                 return NO_PATH
             view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
@@ -87,8 +91,8 @@ class ObjectReads:
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (refusal := self._unmet_read(request, view, vary)):
             return refusal
-        part = byte_range(headers.get("Range"), len(value.body))
-        if part is None or "If-Range" in headers:
+        part = byte_range(wanted_range(headers, current_of(view).tag), len(value.body))
+        if part is None or request.method != "GET":  # RFC 9110, 14.2
             return Reply(200, head, value.body)
         start, end = part
         head += f"Content-Range: bytes {start}-{end - 1}/{len(value.body)}\r\n"
@@ -108,7 +112,8 @@ class ObjectReads:
         if status is None:
             return None
         if status == NOT_MODIFIED:
-            return Reply(NOT_MODIFIED, f'ETag: "{current.tag}"\r\n{vary}')
+            tag = cached_tag(request.headers, current.tag) or current.tag
+            return Reply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
         return PRECONDITION_FAILED
 
     def _drawn(self) -> str:

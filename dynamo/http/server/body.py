@@ -13,7 +13,7 @@ class ArrivingBody(msgspec.Struct, eq=False):
     Attributes:
         on_wanted: called when the handler has read all that has arrived, and needs more.
         unread_bytes: arrived, and not read by the handler yet.
-        expects_continue: the client sends it only when it is told to.
+        expects_continue: the client waits for `100 Continue`, and has not been sent that yet.
     """
 
     on_wanted: Callable[[], None]

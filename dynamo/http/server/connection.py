@@ -17,7 +17,7 @@ from dynamo.http.reply import NOT_IMPLEMENTED, Reply, Stream, text
 from dynamo.http.request import Request
 from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import Clients
-from dynamo.http.server.heads import Unreadable
+from dynamo.http.server.heads import UnknownMethod, Unreadable
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import Sender
 from dynamo.http.server.shedding import Shedding
@@ -165,7 +165,7 @@ class Connection(asyncio.Protocol):
     def _begin(self, request: Request) -> None:
         refusal = self._dispatcher.admit(request)
         if refusal is not None:
-            self._sender.send(request.method, refusal, self._last_lines(request, closes=False))
+            self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
             return
         self._admitted = request
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
             try:
                 reply, on_sent = await self._dispatcher.answer(request)
                 if isinstance(reply, Reply):
-                    sender.send(request.method, reply, self._last_lines(request, reply.close))
+                    sender.send(request.method, reply, self._open_answer(request, reply.close))
                 else:
                     await self._send_stream(request, reply)
                 del reply  # a connection that waits holds neither answer nor request
@@ -209,17 +209,23 @@ class Connection(asyncio.Protocol):
             await wake
 
     async def _send_stream(self, request: Request, stream: Stream) -> None:
-        lines = self._last_lines(request, closes=request.is_http_1_0)
+        lines = self._open_answer(request, closes=request.is_http_1_0)
         chunked = not request.is_http_1_0
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
 
-    def _last_lines(self, request: Request, closes: bool) -> str:
-        """The header lines that end an answer's head. Decides whether the connection goes on."""
+    def _open_answer(self, request: Request, closes: bool) -> str:
+        """Decide whether the connection goes on, and return the lines that end the answer's head.
+
+        A client that still waits for `100 Continue` gets that first, even before a refusal:
+        Java 17's client would wait for ever. Others see the refusal behind it, and stop sending.
+        """
         lines = self._dispatcher.common_lines(request)
-        reader = self._reader
-        if reader.arriving is not None and request.content is reader.arriving:
+        reader, body = self._reader, cast("ArrivingBody", request.content)
+        if body is reader.arriving:
             # Nobody knows where the next request begins if the body is broken or held back.
-            closes = closes or reader.error is not None or reader.arriving.expects_continue
+            closes = closes or reader.error is not None or body.expects_continue
+        if body.expects_continue:
+            self._sender.send_continue()
         if self._clients.is_draining and not reader.requests and not reader.unparsed:
             closes = True
         if closes or not request.keeps_alive:
@@ -240,9 +246,11 @@ class Connection(asyncio.Protocol):
             self._linger()
 
     def _reply_to_unread(self, error: RequestError) -> Reply:
-        if not isinstance(error, Unreadable):
-            return self._dispatcher.error_reply(error, _ANY_METHOD)
-        return NOT_IMPLEMENTED if error.status == 501 else text(error.status, f"{error}\n")
+        if isinstance(error, UnknownMethod):
+            return NOT_IMPLEMENTED
+        if isinstance(error, Unreadable):
+            return text(error.status, f"{error}\n")
+        return self._dispatcher.error_reply(error, _ANY_METHOD)
 
     # -- bodies ----------------------------------------------------------------------------------
 

@@ -1,5 +1,6 @@
 """Heads of requests: what their header lines say, and the bounds on them. Pure."""
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
@@ -30,6 +31,9 @@ LINE_BYTES: Final = 256
 _ONCE: Final = frozenset({"host", "content-type", "transfer-encoding"})
 """Two of these make a request ambiguous. The parser refuses a second `Content-Length` itself."""
 
+_HOST: Final = re.compile(r"(?:\[[\w.:%~-]+\]|[\w.~%!$&'()*+,;=-]*)(?::\d*)?", re.ASCII)
+"""Host and port (RFC 3986, 3.2.2)."""
+
 Line = tuple[bytes, bytes]
 """Name and value of a header."""
 
@@ -44,6 +48,13 @@ class Unreadable(BadRequest):
     def __init__(self, reason: str, status: int = 400) -> None:
         super().__init__(reason)
         self.status = status
+
+
+class UnknownMethod(Unreadable):
+    """A request begins with no method of HTTP."""
+
+    def __init__(self) -> None:
+        super().__init__("not a request: no such method", 501)
 
 
 class Fields(msgspec.Struct, frozen=True):
@@ -64,7 +75,8 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> Fields:
     Short heads share the work on all lines but the `VARYING` ones.
 
     Raises:
-        Unreadable: a header that may occur once occurs twice, or the body cannot be decoded.
+        Unreadable: a header that may occur once occurs twice, `Host` is invalid, or the body
+            cannot be decoded.
     """
     steady: list[Line] = []
     varying: list[Line] = []
@@ -96,8 +108,11 @@ def cached_fields_of(lines: tuple[Line, ...]) -> Fields:
 def _steady_fields(lines: tuple[Line, ...]) -> Fields:
     headers = _with_lines(CIMultiDict(), lines)
     # The parser accepts `gzip, chunked`, but decodes only the chunks.
-    if headers.get("Transfer-Encoding", "chunked").lower() != "chunked":
-        raise Unreadable("the only supported Transfer-Encoding is chunked")
+    if (codings := headers.get("Transfer-Encoding", "chunked").lower()) != "chunked":
+        status = 501 if codings.endswith("chunked") else 400  # RFC 9112, 6.1 and 6.3
+        raise Unreadable("the only supported Transfer-Encoding is chunked", status)
+    if not _HOST.fullmatch(headers.get("Host", "")):
+        raise Unreadable("not a request: its Host is no host name or address")
     return Fields(
         headers,
         Derived(headers),
@@ -135,7 +150,8 @@ def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
         raise Unreadable(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
     if len(lines) > HEADERS_MAX:
         raise Unreadable(f"a head has at most {HEADERS_MAX} header lines")
-    _check_line(len(target))
+    if len(target) > HEADER_LINE_BYTES_MAX:
+        raise Unreadable(f"a path with its query has at most {HEADER_LINE_BYTES_MAX} bytes", 414)
 
 
 def check_lines(lines: list[Line]) -> None:
@@ -145,24 +161,23 @@ def check_lines(lines: list[Line]) -> None:
         Unreadable: one is too long.
     """
     for name, value in lines:
-        _check_line(len(name) + len(value))
+        if (size_bytes := len(name) + len(value)) > HEADER_LINE_BYTES_MAX:
+            raise Unreadable(f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}")
 
 
-def _check_line(size_bytes: int) -> None:
-    if size_bytes > HEADER_LINE_BYTES_MAX:
-        raise Unreadable(f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}")
+def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
+    """The lines of a request whose target is no plain path: a URL's host replaces `Host`.
 
-
-def check_url(target: str) -> None:
-    """Check the target of a request that is no plain path.
+    RFC 9112, 3.2.2.
 
     Raises:
-        Unreadable: it is no URL either.
+        Unreadable: the target is no URL either.
     """
     try:
-        urlsplit(target)
+        host = urlsplit(target).netloc.encode()
     except ValueError:
         raise Unreadable("not a request: its target is no URL") from None
+    return tuple((name, host if host and name.lower() == b"host" else old) for name, old in lines)
 
 
 class LargeHeads:

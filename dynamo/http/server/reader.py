@@ -18,12 +18,13 @@ from dynamo.http.server.heads import (
     LINE_BYTES,
     LargeHeads,
     Line,
+    UnknownMethod,
     Unreadable,
     cached_fields_of,
     check_bounds,
     check_lines,
-    check_url,
     fields_of,
+    with_host_of,
 )
 
 SLICE_BYTES: Final = 4096
@@ -175,7 +176,7 @@ class RequestReader:
             fields = fields_of(tuple(lines))
         target = self._target.decode("utf-8", "surrogateescape")
         if target[0] != "/":
-            check_url(target)
+            fields = fields_of(with_host_of(target, lines))
         keeps_alive = parser.should_keep_alive()
         # Asking for the version is slow, and only HTTP/1.1 keeps a connection unasked.
         may_be_old = fields.names_connection or not keeps_alive
@@ -183,7 +184,7 @@ class RequestReader:
         if not fields.has_host and not is_http_1_0:
             raise Unreadable("not a request: it has no Host")
         body = NO_BODY
-        if fields.has_body:
+        if fields.has_body or fields.expects_continue:
             expects_continue = fields.expects_continue and not is_http_1_0
             body = self.arriving = ArrivingBody(self._on_wanted, expects_continue)
             self._body_left_bytes = fields.content_length or 0
@@ -240,5 +241,5 @@ def _reason(error: BaseException) -> RequestError:
     if isinstance(error, RequestError):
         return error.with_traceback(None)  # its frames would keep the input in memory
     if isinstance(error, httptools.HttpParserInvalidMethodError):
-        return Unreadable("not a request: no such method", 501)
+        return UnknownMethod()
     return Unreadable(f"not a request: {error}")

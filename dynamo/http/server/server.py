@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from dynamo.api.api import Api
 from dynamo.api.listener import Listener
 from dynamo.core.figures import Count, Figure, Gauge
-from dynamo.errors import StartupError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
 from dynamo.http.server.shedding import Shedding
 from dynamo.open_files import CLIENTS_MOST, Share
+from dynamo.ports import http_port
 
 
 class HttpServer:
@@ -28,7 +28,7 @@ class HttpServer:
             api: what is served.
             clients: how many may connect.
         """
-        self._address = api.config.http_address
+        self._port = http_port(api.config)
         self._clients = clients
         self.dispatcher = Dispatcher(api, self._own_figures())
         self.connections = Clients(clients.connections_max)
@@ -65,12 +65,10 @@ class HttpServer:
         Raises:
             StartupError: the address cannot be listened on.
         """
-        address = self._address
         try:
-            await self._listener.open(address)
+            await self._listener.open(self._port.address)
         except OSError as error:
-            reason = error.strerror or error
-            raise StartupError(f"cannot listen on {address} for HTTP: {reason}") from error
+            raise self._port.explain(error) from error
 
     @property
     def port(self) -> int:

@@ -27,13 +27,14 @@ async def test_a_value_is_sent_with_gzip_and_is_the_same_value(talk):
     )
     assert unpacked(packed) == plain.body
     assert len(packed.body) < len(plain.body) / 10
-    ours = {"content-encoding", "content-length", "date"}
+    ours = {"content-encoding", "content-length", "date", "etag"}
+    assert packed.headers["etag"] != plain.headers["etag"]
     assert {k: v for k, v in packed.headers.items() if k not in ours} == {
         k: v for k, v in plain.headers.items() if k not in ours
     }
     assert head.headers | {"date": ""} == packed.headers | {"date": ""}
     assert plain.headers["vary"] == "Accept-Encoding"
-    assert unmodified.status == 304
+    assert (unmodified.status, unmodified.headers["etag"]) == (304, packed.headers["etag"])
     assert "content-encoding" not in unmodified.headers
 
 

@@ -84,7 +84,7 @@ def test_requests_are_read_as_they_were_sent_wherever_reads_end(drawn, data):
 def test_nothing_is_read_from_an_ambiguous_request_on(upgrade, rest):
     found, error = read(GET + PUT + upgrade + rest + GET, GET)
     whole = [request.method for request, _ in found if request.content.is_eof()]
-    assert (whole, error.status) == (["GET"], 400)
+    assert (whole, error.status) == (["GET"], 501 if b"gzip, chunked" in rest else 400)
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_nothing_is_read_from_an_ambiguous_request_on(upgrade, rest):
 )
 def test_no_part_of_a_request_may_be_endless(beginning, again):
     _, error = read(beginning + again * (HEAD_BYTES_MAX + 2 * SLICE_BYTES))
-    assert error.status in (400, 431)
+    assert error.status in ((414,) if beginning == b"GET /" else (400, 431))
 
 
 def test_parsing_waits_for_requests_to_be_taken():

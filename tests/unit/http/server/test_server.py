@@ -187,11 +187,18 @@ async def test_a_client_may_wait_for_leave_to_send_its_body(talk):
     assert (await talk.get(K)).body == b"hi"
 
 
-async def test_a_client_that_waits_is_not_asked_for_a_body_nobody_wants(talk):
+async def test_a_client_that_waits_is_refused_without_sending_its_body(talk):
     head = f"PUT {K}?r=x HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nExpect: 100-continue\r\n"
     talk.writer.write(f"{head}Content-Length: 2\r\n\r\n".encode())
+    assert (await talk.hear()).status == 100
     told = await talk.hear()
     assert (told.status, told.headers["connection"]) == (400, "close")
+
+
+async def test_a_client_that_waits_without_a_body_is_told_to_continue_too(talk):
+    for _ in range(2):
+        talk.writer.write(f"{HEAD}Expect: 100-continue\r\nContent-Length: 0\r\n\r\n".encode())
+        assert [(await talk.hear()).status for _ in range(2)] == [100, 204]
 
 
 async def test_a_large_body_that_nobody_wants_is_skipped(talk):
@@ -305,6 +312,13 @@ async def test_answers_bear_the_date(node, talk):
         (b"GET http://[x/ping HTTP/1.1\r\nHost: x\r\n\r\n", 400),
         (b"GET /ping HTTP/1.1\r\nHost: x\r\nA: \0\r\n\r\n", 400),
         (b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\n\r\n", 400),
+        (b"GET /ping HTTP/1.1\r\nHost: a b\r\n\r\n", 400),
+        (b"GET /ping HTTP/1.1\r\nHost: a/b\r\n\r\n", 400),
+        (b"GET /ping HTTP/1.1\r\nHost: [::1]:8098\r\n\r\n", 200),
+        (b"GET http://localhost/ping HTTP/1.1\r\nHost: other.test\r\n\r\n", 200),
+        (b"GET http://other.test/ping HTTP/1.1\r\nHost: localhost\r\n\r\n", 403),
+        pytest.param(b"GET /%b HTTP/1.1\r\nHost: x\r\n\r\n" % (b"a" * 70_000), 414, id="long"),
+        (b"PUT /x HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: gzip, chunked\r\n\r\n", 501),
         (b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n", 404),
         (b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n", 404),
         (b"GET http://x/ping HTTP/1.1\r\nHost: x\r\n\r\n", 200),
