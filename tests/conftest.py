@@ -2,6 +2,7 @@
 
 import gc
 import math
+import random
 import sys
 import time
 from pathlib import Path
@@ -21,8 +22,9 @@ USUAL_SHARE_OF_SEEDS = 1 / 4
 """Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
 
 # How long an example takes says more about the machine than about the code.
-settings.register_profile("thorough", deadline=None, print_blob=True, derandomize=False)
-settings.register_profile("usual", deadline=None, print_blob=True, derandomize=True)
+_COMMON = settings(deadline=None, print_blob=True)
+settings.register_profile("usual", _COMMON, max_examples=50, derandomize=True)
+settings.register_profile("thorough", _COMMON, max_examples=500, derandomize=False)
 
 
 def pytest_addoption(parser):
@@ -89,6 +91,10 @@ def _is_further_seed(item):
 
 def pytest_collection_finish():
     gc.freeze()  # else every full garbage collection walks through thousands of collected tests
+
+
+def pytest_runtest_setup(item):
+    random.seed(f"{SEARCH.seed} {item.nodeid}")
 
 
 def pytest_terminal_summary(terminalreporter, config):

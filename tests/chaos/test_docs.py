@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.experiments.catalogue import EXPERIMENTS, SETS
+from chaos.experiments.catalogue import EXPERIMENTS, SETS, named
 from chaos.model.recording import read_run
 
 ROOT = Path(__file__).parents[2]
@@ -45,26 +45,45 @@ def said_by(commands: str, directory: Path, toxiproxy_bin: Path) -> str:
     return done.stdout
 
 
-def test_commands_of_the_lab_do_what_the_pages_say(tmp_path: Path, toxiproxy_bin: Path) -> None:
-    pages = sorted((ROOT / "docs").glob("*.md"))
-    commands = [block for page in pages for block in blocks(page, "try in the lab")]
-    assert len(commands) >= 4
-    said = "".join([said_by(one, tmp_path, toxiproxy_bin) for one in commands])
-    assert "quick, all together" in said
+COMMANDS = [
+    block
+    for page in sorted((ROOT / "docs").glob("*.md"))
+    for block in blocks(page, "try in the lab")
+]
+
+EXPERIMENTS_OF = {
+    "doctor": set(),
+    "run": {one.name for one in named("quick")},
+    "matrix": {"matrix"},
+    "soak": {"soak"},
+}
+"""By the lab's command that a block ends with, the experiments that it has to run."""
+
+
+def command_of(block: str) -> str:
+    return re.findall(r"python -m chaos (\w+)", block)[-1]
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        pytest.param(block, marks=pytest.mark.thorough) if command_of(block) == "matrix" else block
+        for block in COMMANDS
+    ],
+    ids=command_of,
+)
+def test_commands_of_the_lab_do_what_the_pages_say(block, tmp_path, toxiproxy_bin):
+    said = said_by(block, tmp_path, toxiproxy_bin)
     runs = sorted(path.parent for path in tmp_path.glob("chaos-runs/**/run.json"))
-    assert {read_run(run).experiment for run in runs} >= {
-        "baseline",
-        "half-split",
-        "siblings-or-clocks",
-        "hinted-handoff",
-        "deletes",
-        "quorum-is-not-atomic",
-        "matrix",
-        "soak",
-    }
+    assert {read_run(run).experiment for run in runs} == EXPERIMENTS_OF[command_of(block)]
     assert all((run / "report.html").exists() for run in runs)
-    again = said_by(f"python -m chaos report {runs[0]}", tmp_path, toxiproxy_bin)
-    assert "PASS" in again
+    if command_of(block) == "run":
+        assert "quick, all together" in said
+        assert "PASS" in said_by(f"python -m chaos report {runs[0]}", tmp_path, toxiproxy_bin)
+
+
+def test_the_pages_show_every_command_that_runs_something():
+    assert set(map(command_of, COMMANDS)) == set(EXPERIMENTS_OF)
 
 
 def test_the_page_on_experiments_has_them_all() -> None:

@@ -28,7 +28,7 @@ from dynamo.settings import Settings
 from tests.cluster.harness import eventually, free_base_port
 from tests.planted.process import command_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 
 SHOWS_S_MAX = 20.0
 """For whatever must come about sooner or later; a busy machine is slow."""

@@ -1,7 +1,7 @@
 """A lab that cannot fail proves nothing: broken stores end in FAIL, a broken lab in INVALID.
 
 Each planted bug (`tests/planted`) is run in the experiment that is meant to find it. A few are
-tried each time; `DYNAMO_PLANTED=all` tries them all, which takes some minutes.
+tried each time; `--thorough` tries them all, which takes some minutes.
 """
 
 import json
@@ -9,7 +9,6 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -58,7 +57,7 @@ FOUND_BY = {
 
 ALWAYS = ("never_flushes", "reuses_dots_after_a_restart")
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(200, func_only=True)]
 
 
 def run(toxiproxy_bin: Path, out: Path, *arguments: str) -> tuple[int, dict[str, str]]:
@@ -80,11 +79,10 @@ def run(toxiproxy_bin: Path, out: Path, *arguments: str) -> tuple[int, dict[str,
     return done.returncode, broken
 
 
-def tried() -> Iterator[str]:
-    yield from FOUND_BY if os.environ.get("DYNAMO_PLANTED") == "all" else ALWAYS
-
-
-@pytest.mark.parametrize("bug", list(tried()))
+@pytest.mark.parametrize(
+    "bug",
+    [bug if bug in ALWAYS else pytest.param(bug, marks=pytest.mark.thorough) for bug in FOUND_BY],
+)
 def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
     bug: str, toxiproxy_bin: Path, tmp_path: Path
 ) -> None:
@@ -104,6 +102,11 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     )
     assert status == INVALID, broken
     assert broken.get("the lab's tools were seen to work") == "invalid", broken
+
+
+@pytest.mark.quick
+def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
+    assert run(toxiproxy_bin, tmp_path, "isolate-one", "--cut", "drop") == (PASS, {})
 
 
 @pytest.mark.parametrize("experiment", ["growth-in-split", "replaced-node"])

@@ -1,9 +1,5 @@
-"""A loaded cluster grows, shrinks and replaces machines, and no read is missing or older.
+"""A loaded cluster grows, shrinks and replaces machines, and no read is missing or older."""
 
-The long variant: `DYNAMO_GROWTH_KEYS=20000 pytest tests/cluster/test_growth.py`.
-"""
-
-import os
 import time
 from dataclasses import replace
 
@@ -13,10 +9,11 @@ from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.witnesses import CLIENTS, Witnesses
+from tests.search import sized
 
 pytestmark = pytest.mark.cluster
 
-KEYS = int(os.environ.get("DYNAMO_GROWTH_KEYS", "3000"))
+KEYS = sized(3000, thorough=20_000)
 
 MOVE_S_MAX = 200.0
 

@@ -2,12 +2,10 @@
 
 The system's page cache outlives a kill, so a flush that is missing goes unnoticed here; that is for
 the crash images of `tests/unit/storage`. What shows is an acknowledgement that came too early, and
-what a start makes of a store that was left in the middle of something. `DYNAMO_KILLS=200` in the
-environment makes a long run of it.
+what a start makes of a store that was left in the middle of something.
 """
 
 import asyncio
-import os
 import random
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -20,8 +18,9 @@ from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from tests.cluster.harness import free_base_port
+from tests.search import sized
 
-KILLS = int(os.environ.get("DYNAMO_KILLS", "12"))
+KILLS = sized(6, thorough=200)
 
 WRITERS = 8
 KEYS = 40  # of each writer: few enough to be read after every kill

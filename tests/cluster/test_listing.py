@@ -18,10 +18,12 @@ from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings import Settings, write
 from tests.cluster.harness import Command, dynamo, free_base_port
+from tests.search import sized
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
-KEYS = 50_000
+KEYS = sized(12_500, thorough=50_000)
+NAME_BYTES = 8_000_000 // KEYS
 CONNECTIONS = 96
 AT_ONCE = 20
 
@@ -33,7 +35,7 @@ GROWTH_BYTES_MAX = 8 * 2**20
 
 
 def name_of(number: int) -> str:
-    return f"customers/{number:06}/what-they-put-into-their-basket".ljust(150, "-")
+    return f"customers/{number:06}/what-they-put-into-their-basket".ljust(NAME_BYTES, "-")
 
 
 async def store(urls: Sequence[str]) -> None:

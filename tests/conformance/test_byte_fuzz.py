@@ -1,19 +1,15 @@
 """Bytes that no client should send, to the HTTP port of a real node.
 
 A request is answered or its connection closed, in time; nothing is the node's own fault; nothing is
-left behind. `DYNAMO_FUZZ_S` makes a long run of it, `DYNAMO_SEED` replays one.
+left behind. `--thorough` makes a long run of it from a fresh seed, `--seed` replays one.
 """
 
 import asyncio
 import base64
 import contextlib
-import datetime
-import itertools
-import os
 import random
 import re
 import socket
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -22,7 +18,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
 from dynamo.core.ids import Address
@@ -33,32 +29,28 @@ from dynamo.settings import Settings, load_shared
 from tests.cluster.harness import free_base_port
 from tests.conformance.mutations import Sent, corpus, sent
 from tests.conformance.unharmed import private_bytes, require_idle, require_unharmed
+from tests.search import SEARCH, sized
 
 SHARED = load_shared(Path(__file__).parent / "schemathesis-types.toml")
 
-SEED = 1
-FRESH_SEED = int(
-    os.environ.get("DYNAMO_SEED", datetime.datetime.now(datetime.UTC).timestamp() // 60)
-)
-FUZZ_S = float(os.environ.get("DYNAMO_FUZZ_S", "12"))
-"""For damaged requests, and as long again for headers and parameters."""
+DAMAGED = sized(1000, thorough=20_000)
+EXAMPLES = sized(200, thorough=3000)
 
 AT_ONCE = 16
-REPEATED = 150
-EXAMPLES = 100
+REPEATED = sized(75, thorough=150)
 PATIENCE_S = 0.1
 """Who has no answer by then says that nothing more will come."""
 
 ANSWERED_S_MAX = 10.0
 """After that a connection is stuck; the node itself lingers for a second."""
 
-GROWTH_BYTES_MAX = 16 * 2**20
+GROWTH_BYTES_MAX = 15 * REPEATED * 7 * 2**10
 """7 KiB a request. The allocator keeps what it has got."""
 
 _STATUS = re.compile(rb"HTTP/1\.[01] ([0-9]{3}) [A-Z]")
 _CONTEXT = re.compile(rb"^X-Riak-Vclock: (\S+)\r$", re.MULTILINE)
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
 
 @pytest.fixture
@@ -163,19 +155,9 @@ async def _bombard(address: Address, names: Iterator[str]) -> Counter[bytes]:
     return statuses
 
 
-def _names(seed: int, within_s: float) -> Iterator[str]:
-    """As many as are used up in that time."""
-    end_s = time.monotonic() + within_s
-    for number in itertools.count():
-        if time.monotonic() >= end_s:
-            return
-        yield f"{seed}:{number}"
-
-
 async def test_damaged_requests_do_no_harm(node: NodeProcess) -> None:
     address = _address(node)
-    statuses = await _bombard(address, _names(SEED, FUZZ_S / 2))
-    statuses += await _bombard(address, _names(FRESH_SEED, FUZZ_S / 2))
+    statuses = await _bombard(address, (f"{SEARCH.seed}:{n}" for n in range(DAMAGED)))
     assert {b"200", b"204", b"300", b"400", b"404", b"501", b"closed"} <= set(statuses), statuses
     await require_idle(node)
     await require_unharmed(node)
@@ -194,7 +176,7 @@ async def test_damaged_requests_leave_nothing_behind(tmp_path: Path) -> None:
 
     Siblings would, and should: they are what clients stored.
     """
-    names = [f"{SEED}:{number}" for number in range(REPEATED)]
+    names = [f"1:{number}" for number in range(REPEATED)]
     async with _serving(tmp_path, _without_siblings(SHARED)) as node:
         address = _address(node)
         await _bombard(address, iter(names * 5))
@@ -394,13 +376,13 @@ def _ask(address: Address, request: bytes, *, whole: bool) -> bytes:
         return answer
 
 
-def _try_headers(address: Address, context: bytes, within_s: float) -> None:
-    """Headers and parameters for so long; hypothesis itself only knows a number of examples."""
+def _try_headers(address: Address, context: bytes) -> None:
     known = _headers(context)
     lines = st.lists(
         st.sampled_from([*sorted(known.keys() - _FRAMING) * 4, *sorted(_FRAMING)]), max_size=6
     ).flatmap(lambda names: st.tuples(*(st.tuples(st.just(name), known[name]) for name in names)))
 
+    @seed(SEARCH.seed)
     @settings(
         max_examples=EXAMPLES,
         deadline=None,
@@ -436,14 +418,12 @@ def _try_headers(address: Address, context: bytes, within_s: float) -> None:
         assert answer or not whole, request
         _require_proper(answer, repr(request))
 
-    end_s = time.monotonic() + within_s
-    while time.monotonic() < end_s:
-        no_header_and_no_parameter_does_harm()
+    no_header_and_no_parameter_does_harm()
 
 
 async def test_no_header_and_no_parameter_does_harm(node: NodeProcess) -> None:
     address = _address(node)
     context = await _context(address)
-    await asyncio.to_thread(_try_headers, address, context, FUZZ_S)
+    await asyncio.to_thread(_try_headers, address, context)
     await require_idle(node)
     await require_unharmed(node)

@@ -1,15 +1,12 @@
 """Whatever the description allows, and much that it does not, is answered as it says.
 
-The first seed is always the same. The second is a fresh one for each run, drawn from the date; what
-fails says how to replay it, which `DYNAMO_SEED` does here as well.
+`--thorough` makes a long run of it from a fresh seed, `--seed` replays one.
 """
 
 import asyncio
-import datetime
 import json
 import os
 import sys
-from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -20,25 +17,22 @@ from dynamo.local.node_process import NodeProcess
 from dynamo.settings import load_shared
 from tests.cluster.harness import free_base_port
 from tests.conformance.unharmed import require_unharmed
+from tests.search import SEARCH, sized
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 
-SEED = 1
-FRESH_SEED = int(
-    os.environ.get("DYNAMO_SEED", datetime.datetime.now(datetime.UTC).timestamp() // 60)
-)
-SECONDS = int(os.environ.get("DYNAMO_SCHEMATHESIS_S", "25"))
-"""Of the run with the first seed. The two with the fresh one take half of it each."""
+EXAMPLES = sized(8, thorough=100)
+"""For each operation."""
 
-OVERDUE_S = 60.0
-"""How much longer than that it may take until it has ended by itself."""
+RUN_S_MAX = sized(240, thorough=1200)
 
-EVERYTHING = "examples,coverage,fuzzing,stateful"
-DRAWN = "fuzzing,stateful"
-"""What depends on the seed."""
+PHASES = sized("examples,fuzzing,stateful", thorough="examples,coverage,fuzzing,stateful")
+"""Coverage sends every boundary of every parameter: about ten thousand requests."""
 
-pytestmark = pytest.mark.cluster
+DATA, REPORTS = "--exclude-tag=Operators", "--include-tag=Operators"
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(2 * RUN_S_MAX)]
 
 
 @pytest.fixture
@@ -54,13 +48,11 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
         yield made
 
 
-async def _run(
-    node: NodeProcess, directory: Path, seed: int, phases: str, seconds: int, which: str
-):
+async def _run(node: NodeProcess, directory: Path, which: str):
     """One run of schemathesis against a node; returns the answers."""
-    har = directory / f"{seed}.har"
+    har = directory / "answers.har"
     options = [
-        *("--seed", str(seed), "--phases", phases, "--max-time", str(seconds), which),
+        *("--seed", str(SEARCH.seed), "--phases", PHASES, "--max-examples", str(EXAMPLES), which),
         *("--report", "har", "--report-har-path", str(har), "--no-color"),
         f"{node.url}/openapi.json",
     ]
@@ -74,7 +66,7 @@ async def _run(
         cwd=directory,
     )
     try:
-        async with asyncio.timeout(SECONDS + OVERDUE_S):
+        async with asyncio.timeout(RUN_S_MAX):
             said, _ = await process.communicate()
     finally:
         if process.returncode is None:
@@ -82,7 +74,8 @@ async def _run(
             await process.wait()
     assert process.returncode == 0, (
         f"{said.decode(errors='replace')}\n"
-        f"to replay: DYNAMO_SEED={seed} pytest tests/conformance/test_schemathesis.py"
+        f"to replay: pytest tests/conformance/test_schemathesis.py --seed {SEARCH.seed}"
+        f"{sized('', thorough=' --thorough')}"
     )
     entries = json.loads(har.read_text())["log"]["entries"]
     return [entry["response"] for entry in entries]
@@ -92,22 +85,20 @@ def _has_receipt(headers: list[dict[str, str]]) -> bool:
     return any(header["name"].lower() == "x-dynamo-replicas" for header in headers)
 
 
-async def _try_all(node: NodeProcess, directory: Path) -> Counter[int]:
-    """How often each status came. Reports have their own run, or they take all the time."""
-    data, reports = "--exclude-tag=Operators", "--include-tag=Operators"
-    answers = await _run(node, directory, SEED, EVERYTHING, SECONDS, data)
-    answers += await _run(node, directory, FRESH_SEED, DRAWN, SECONDS // 2, data)
+async def _try_data(node: NodeProcess, directory: Path) -> set[int]:
+    """The statuses that came. Reports have their own run, or they take all the time."""
+    answers = await _run(node, directory, DATA)
     assert any(_has_receipt(answer["headers"]) for answer in answers)
-    answers += await _run(node, directory, FRESH_SEED, EVERYTHING, SECONDS // 2, reports)
-    return Counter(answer["status"] for answer in answers)
+    return {answer["status"] for answer in answers}
 
 
 async def test_a_healthy_cluster_answers_as_described(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     first, *others = cluster.nodes.values()
-    answers = await _try_all(first, tmp_path)
-    assert {200, 201, 204, 300, 400, 404, 405, 406, 412} <= set(answers), answers
+    expected = {200, 201, 204, 300, 400, 404, 406, 412, *sized([], thorough=[405])}
+    assert expected <= await _try_data(first, tmp_path)
+    assert await _run(first, tmp_path, REPORTS)
     await require_unharmed(first, *others)
 
 
@@ -116,6 +107,6 @@ async def test_a_cluster_with_a_dead_node_answers_as_described(
 ) -> None:
     first, second, third = cluster.nodes.values()
     await third.kill()
-    answers = await _try_all(first, tmp_path)
-    assert {200, 201, 204, 300, 400, 404, 503} <= set(answers), answers
+    assert {200, 201, 204, 300, 400, 404, 503} <= await _try_data(first, tmp_path)
+    assert await _run(first, tmp_path, REPORTS)
     await require_unharmed(first, second)

@@ -288,6 +288,7 @@ def test_a_node_that_joins_gets_its_share_and_the_old_holders_let_go(seed: int) 
     in_world(seed, FOUR, scenario)
 
 
+@pytest.mark.slow
 def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> None:
     async def scenario(world: World) -> None:
         await asyncio.gather(*(world.start(name) for name in world.names[:3]))
@@ -490,6 +491,7 @@ def test_divergence_names_the_keys_that_differ_and_who_holds_what(seed: int) -> 
     in_world(seed, replace(THREE, settings=still), scenario)
 
 
+@pytest.mark.slow
 def test_divergence_does_not_take_writes_under_way_for_differences() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

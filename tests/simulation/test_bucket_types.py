@@ -108,7 +108,7 @@ def test_a_type_is_used_by_nobody_before_it_is_activated_and_then_by_all() -> No
     in_world(1, FOUR, scenario)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(8))
 def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

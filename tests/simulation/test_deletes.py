@@ -121,6 +121,7 @@ def test_repair_does_not_return_a_tombstone_to_the_replicas_that_forget_it_first
     in_world(1, replace(HASTY, commit_s=(0.3, 0.4), settings=settings), scenario)
 
 
+@pytest.mark.slow
 def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -138,6 +139,7 @@ def test_a_node_that_is_down_keeps_tombstones_waiting() -> None:
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
     async def scenario(world: World) -> None:
         world.options = replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False))
@@ -163,6 +165,7 @@ def test_a_hint_for_the_key_keeps_its_tombstone_waiting() -> None:
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
     async def scenario(world: World) -> None:
         quiet = replace(FIVE.settings, anti_entropy=False, read_repair=False)
@@ -181,6 +184,7 @@ def test_a_replica_without_the_tombstone_keeps_it_waiting() -> None:
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_tombstones_go_though_they_are_many_and_the_pace_is_slow(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -198,6 +202,7 @@ def test_tombstones_go_though_they_are_many_and_the_pace_is_slow(
     in_world(1, HASTY, scenario)
 
 
+@pytest.mark.slow
 def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests_are(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -226,6 +231,7 @@ def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_a_write_held_up_on_its_way_until_all_is_forgotten_brings_nothing_back(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -262,6 +268,7 @@ def test_a_write_that_comes_late_but_in_time_finds_the_tombstone_still_there(see
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_a_frozen_coordinator_with_a_write_in_hand_brings_nothing_back(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -295,6 +302,7 @@ def change_weather(world: World, weather: Weather) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> None:
     async def scenario(world: World) -> None:
         world.options = replace(FIVE, settings=replace(FIVE.settings, replica_timeout_s=0.3))
@@ -354,6 +362,7 @@ async def carried_out(
 
 
 @pytest.mark.parametrize("deletes_at", [0, 1, 2])
+@pytest.mark.slow
 def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -379,6 +388,7 @@ def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> No
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
 def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -420,6 +430,7 @@ def test_writes_with_a_context_of_before_the_collection_are_siblings_of_each_oth
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_key_can_be_written_deleted_and_collected_again_and_again() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -71,6 +71,7 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
     in_world(seed, Options(nodes=3), scenario)
 
 
+@pytest.mark.slow
 def test_two_that_joined_while_the_network_was_split_both_say_so_and_do_not_fight() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -375,6 +375,7 @@ def test_hints_that_are_too_old_go_once_all_other_replicas_hold_what_they_say() 
     in_world(1, replace(FIVE, settings=replace(ALONE, hint_age_s_max=10.0)), scenario)
 
 
+@pytest.mark.slow
 def test_a_hint_stays_however_old_while_another_replica_is_away_too() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

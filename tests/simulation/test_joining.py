@@ -291,6 +291,7 @@ def pieces(monkeypatch: pytest.MonkeyPatch) -> Pieces:
 
 
 @pytest.mark.parametrize("kind", ["a new node", "a node that was away", "an empty disk"])
+@pytest.mark.slow
 def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
     kind: str, pieces: Pieces, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -346,6 +347,7 @@ def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_nodes_that_each_accepted_what_fills_a_book_agree_in_the_end(seed: int) -> None:
     """What clients may change is bounded, what was accepted elsewhere is taken all the same."""
 

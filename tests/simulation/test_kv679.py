@@ -117,6 +117,7 @@ def test_dataloss_fb2_a_fallback_that_delivered_and_forgot_coordinates_again_and
 
 
 @pytest.mark.parametrize("with_context", [False, True])
+@pytest.mark.slow
 def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_value(
     with_context: bool,
 ) -> None:
@@ -150,6 +151,7 @@ def test_tombstone_a_tombstone_left_on_a_dead_fallback_does_not_eat_a_newer_valu
 
 @pytest.mark.parametrize("with_context", [False, True])
 @pytest.mark.parametrize("wiped", [False, True])
+@pytest.mark.slow
 def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
     with_context: bool, wiped: bool
 ) -> None:
@@ -179,6 +181,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
     in_world(1, FIVE, scenario)
 
 
+@pytest.mark.slow
 def test_a_tombstone_that_one_replica_dropped_and_others_keep_does_not_eat_a_newer_value() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

@@ -1,4 +1,4 @@
-"""A hundred nodes are born, agree, and lose and gain members, at a level cost per node."""
+"""Many nodes are born, agree, and lose and gain members, at a level cost per node."""
 
 import asyncio
 
@@ -6,12 +6,15 @@ import pytest
 
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
+
+NODES = sized(40, thorough=100)
 
 KEYS = [key_of(f"k{number}") for number in range(50)]
 
@@ -43,32 +46,34 @@ async def requests_per_s(world):
     return sorted(sent)[len(sent) // 2] / 2
 
 
-def test_a_hundred_nodes_are_born_and_lose_and_gain_members():
+@pytest.mark.slow
+def test_many_nodes_are_born_and_lose_and_gain_members():
     async def few(world):
         await born(world)
         return await requests_per_s(world)
 
-    async def hundred(world):
+    async def many(world):
         await born(world)
-        assert len(world.node("n1").ring.nodes) == 100
+        assert len(world.node("n1").ring.nodes) == NODES
         cost = await requests_per_s(world)
         await asyncio.gather(*(put(world, "n9", key, "v", WriteQuorum(n=3, w=2)) for key in KEYS))
-        world.retire("n50")
-        await changed(world, Changes(dead=["n50"], leave=["n60"]))
+        world.retire("n20")
+        await changed(world, Changes(dead=["n20"], leave=["n30"]))
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(3)))
-        await until(lambda: world.node("n1").view.is_removed("n60"), within_s=60)
-        world.retire("n60")
+        await until(lambda: world.node("n1").view.is_removed("n30"), within_s=60)
+        world.retire("n30")
         await settled(world)
-        assert set(world.node("n77").ring.nodes) == set(world.names)
+        assert set(world.node("n37").ring.nodes) == set(world.names)
         for key in KEYS:
-            state = await get(world, "n102", key, ReadQuorum(n=3, r=2, sloppy=False))
+            state = await get(world, f"n{NODES + 2}", key, ReadQuorum(n=3, r=2, sloppy=False))
             assert seen_in(state).values == {"v"}
         return cost
 
     of_17 = in_world(1, Options(nodes=17), few)
-    assert in_world(1, Options(nodes=100, partitions=256), hundred) <= 1.2 * of_17
+    assert in_world(1, Options(nodes=NODES, partitions=256), many) <= 1.2 * of_17
 
 
+@pytest.mark.slow
 def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
     async def scenario(world):
         await born(world)

@@ -91,6 +91,7 @@ async def settled(world: World, names: Sequence[str]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_what_a_strict_quorum_has_is_listed_by_all_while_nodes_die_and_return(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
@@ -282,6 +283,7 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_all_is_listed_while_two_nodes_join_at_the_same_time(seed: int) -> None:
     """Two of the three primaries of a key are new then, and hold nothing yet."""
 

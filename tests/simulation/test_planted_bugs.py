@@ -1,4 +1,7 @@
-"""Every bug that can be planted is found, by the rule that is there for it."""
+"""Every bug that can be planted is found, by the rule that is there for it.
+
+Each rule is shown to fail in every run of these tests. Further bugs for a rule are `thorough`.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -28,7 +31,7 @@ from tests.simulation.support.trial import follow
 from tests.simulation.support.world import Options, World
 from tests.simulation.test_long_histories import left_after_a_write_where_much_was_missed
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 Change = Callable[[Plan], Plan]
 
@@ -93,6 +96,7 @@ def test_an_acknowledgement_before_the_commit_is_found_by_counting_copies() -> N
     check_found(planted.acknowledges_before_commit, "copies", slow_disks)
 
 
+@pytest.mark.thorough
 def test_hints_that_are_only_in_memory_are_found_as_lost_writes() -> None:
     check_found(
         planted.keeps_hints_in_memory,
@@ -101,6 +105,7 @@ def test_hints_that_are_only_in_memory_are_found_as_lost_writes() -> None:
     )
 
 
+@pytest.mark.thorough
 def test_a_hint_that_goes_unconfirmed_is_found_as_a_lost_write() -> None:
     check_found(
         planted.drops_hints_before_they_are_confirmed,
@@ -109,6 +114,7 @@ def test_a_hint_that_goes_unconfirmed_is_found_as_a_lost_write() -> None:
     )
 
 
+@pytest.mark.thorough
 def test_a_tombstone_that_goes_early_is_found_as_a_value_that_is_back() -> None:
     def with_deletes(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 1, sloppy=True), "split", "isolate")
@@ -126,6 +132,7 @@ def test_an_exchange_that_compares_counts_is_found_as_replicas_that_stay_unequal
     check_found(planted.compares_counts_of_keys, "unsettled", without_read_repair)
 
 
+@pytest.mark.thorough
 def test_a_stand_in_that_counts_in_strict_mode_is_found_by_counting_copies() -> None:
     check_found(
         planted.counts_stand_ins_in_strict_mode,
@@ -142,6 +149,7 @@ def test_a_merge_by_the_wall_clock_is_found_as_lost_writes() -> None:
     )
 
 
+@pytest.mark.thorough
 def test_a_dot_that_is_used_twice_is_found_as_a_lost_write() -> None:
     def often_wiped(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=True), "wipe", loser=NodeId("n2"))
@@ -180,6 +188,7 @@ def with_bucket(plan: Plan, policy: str, **properties: object) -> Plan:
     return replace(plan, options=replace(plan.options, cluster=cluster), mix=mix)
 
 
+@pytest.mark.thorough
 def test_a_delete_that_needs_less_than_a_write_is_found_by_counting_copies() -> None:
     def by_the_bucket(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=False), "cut", "isolate")

@@ -86,6 +86,7 @@ class Writers:
 
 
 @pytest.mark.parametrize("sizes", [(3, 5), (5, 3), (1, 4, 2)])
+@pytest.mark.slow
 def test_another_number_of_replicas_hides_no_write(sizes):
     async def scenario(world):
         await world.start_all()

@@ -113,6 +113,7 @@ def test_a_node_that_takes_messages_however_old_is_found() -> None:
         assert in_world(1, THREE, scenario)
 
 
+@pytest.mark.slow
 def test_a_connection_works_for_long_without_taking_requests_for_old() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

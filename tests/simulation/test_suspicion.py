@@ -54,6 +54,7 @@ def test_a_paused_node_is_suspected_and_used_again_after_it_resumes(seed: int) -
 
 
 @pytest.mark.parametrize("silent", [False, True])
+@pytest.mark.slow
 def test_a_node_that_was_away_before_is_suspected_no_later(silent: bool) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()

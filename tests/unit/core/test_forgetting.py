@@ -12,6 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 
 from dynamo.core.codec import encode_siblings
 from dynamo.core.siblings import EMPTY
+from tests.search import sized
 from tests.unit.core.model_causality import (
     NOTHING_SHOWN,
     Event,
@@ -106,4 +107,6 @@ class ForgettingReplicas(RuleBasedStateMachine):
 
 
 TestForgettingReplicas = ForgettingReplicas.TestCase
-TestForgettingReplicas.settings = settings(max_examples=300, stateful_step_count=40, deadline=None)
+TestForgettingReplicas.settings = settings(
+    max_examples=sized(100, thorough=1500), stateful_step_count=40, deadline=None
+)

@@ -12,6 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import EMPTY, Clock, Context, Entry, Siblings
+from tests.search import sized
 from tests.unit.core.model_causality import (
     NOTHING_SHOWN,
     Message,
@@ -115,7 +116,9 @@ class ReplicasAndClients(RuleBasedStateMachine):
 
 
 TestReplicasAndClients = ReplicasAndClients.TestCase
-TestReplicasAndClients.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
+TestReplicasAndClients.settings = settings(
+    max_examples=sized(60, thorough=1000), stateful_step_count=40, deadline=None
+)
 
 
 @st.composite

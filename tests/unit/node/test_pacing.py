@@ -280,6 +280,7 @@ class SharedMachine:
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_nodes_that_slow_each_other_down_hold_the_target_together(seed):
     async def main(loop):
         machine = SharedMachine(loop, seed)

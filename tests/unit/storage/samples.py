@@ -77,7 +77,7 @@ class Opened:
     def __init__(self, disk=None, *, queued_bytes_max=2**20):
         self.disk = disk if disk is not None else Disk()
         self.engine = MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)
-        self.store = ObjectStore(self.engine, lambda key: 7, random.Random())
+        self.store = ObjectStore(self.engine, lambda key: 7, random.Random(random.random()))
 
     async def write(self, key, update):
         told = Told()

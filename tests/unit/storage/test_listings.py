@@ -89,7 +89,7 @@ async def test_a_bucket_whose_first_keys_are_deleted_is_listed_by_its_first_live
 
 async def test_the_last_partition_is_listed_to_its_end():
     engine = MemoryEngine(Disk())
-    store = ObjectStore(engine, lambda key: 65535, random.Random())
+    store = ObjectStore(engine, lambda key: 65535, random.Random(1))
     told = Told()
     store.merge(K, state(A, b"1"), told)
     await told.error()

@@ -20,6 +20,8 @@ import random
 from collections import Counter
 from typing import NamedTuple
 
+import pytest
+
 from dynamo.errors import CommitFailed
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Delete, Operation, Put, Table
@@ -194,6 +196,7 @@ def pairs_in(engine):
 # -- power cuts ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_power_cut_at_any_moment_of_a_commit_leaves_the_state_before_or_after_it(
     tmp_path,
 ):

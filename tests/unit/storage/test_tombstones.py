@@ -33,7 +33,9 @@ class Listed:
         self.list = TombstoneStore(
             self.engine, self.partition_of, lambda: self.now_ms, self.gone.append
         )
-        self.store = ObjectStore(self.engine, self.partition_of, random.Random(), [self.list])
+        self.store = ObjectStore(
+            self.engine, self.partition_of, random.Random(random.random()), [self.list]
+        )
 
     @staticmethod
     def partition_of(key):
@@ -113,7 +115,7 @@ async def test_a_place_is_told_whenever_no_value_is_left_there(name):
     await listed.forget(name, state(B, b"2"))
     assert listed.gone == [place] * 2
     await listed.merge(name, state(B, b"3"))
-    listed.disk.corrupt(Table.OBJECTS, place, random.Random(1))
+    listed.disk.corrupt(Table.OBJECTS, place, random.Random(random.random()))
     assert listed.store.get(name) is None
     assert listed.gone == [place] * 3
 

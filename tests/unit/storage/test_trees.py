@@ -13,6 +13,7 @@ from dynamo.errors import Overloaded
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
+from tests.search import sized
 from tests.unit.storage.samples import A, B, Told, blind, key, state
 
 PARTITION = 7
@@ -165,7 +166,7 @@ actions = st.one_of(
 
 
 @given(st.lists(actions, max_size=12), st.lists(actions, max_size=60))
-@settings(max_examples=400)
+@settings(max_examples=sized(130, thorough=2000))
 def test_a_tree_loaded_with_writes_going_on_is_the_one_of_the_objects(before, meanwhile):
     async def act(opened, what, on):
         if what == "write" and isinstance(on, bytes):

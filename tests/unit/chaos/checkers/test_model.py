@@ -16,6 +16,7 @@ from chaos.checkers.rules import standard
 from chaos.model.findings import Verdict
 from chaos.model.recording import Action, Operation, Outcome, Trial
 from chaos.model.values import Named
+from tests.search import sized
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, How, Told
 
 Writes = frozenset[int]
@@ -178,7 +179,7 @@ _FAULTY = _steps(
 )
 
 
-@settings(max_examples=300)
+@settings(max_examples=sized(100, thorough=1500))
 @given(st.lists(_PERFECT, max_size=25))
 def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
     trial = Store().run(steps)
@@ -186,7 +187,7 @@ def test_a_perfect_store_passes_every_rule(steps: list[Step]) -> None:
     assert [outcome.said for outcome in outcomes if outcome.verdict is not Verdict.PASS] == []
 
 
-@settings(max_examples=300)
+@settings(max_examples=sized(100, thorough=1500))
 @given(st.lists(_FAULTY, max_size=25))
 def test_a_faulty_store_is_caught_by_exactly_the_rules_that_it_broke(steps: list[Step]) -> None:
     store = Store()

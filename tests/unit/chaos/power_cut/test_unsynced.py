@@ -11,7 +11,7 @@ import pytest
 from chaos.errors import PowerError
 from chaos.power_cut.unsynced import library, roll_back, watched
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="LD_PRELOAD as on Linux")
+pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 
 OLD = b"0123456789"
 

@@ -11,7 +11,7 @@ from lmdb.verify import verify
 
 from chaos.power_cut.unsynced import roll_back, watched
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="LD_PRELOAD as on Linux")
+pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 
 WRITER = """
 import os, random, sys

@@ -169,6 +169,7 @@ def test_on_the_cap_map_a_quorum_is_a_row_and_siblings_are_another_shape_than_lw
 
 
 @pytest.mark.parametrize("percent", [0, 0.04, 100])
+@pytest.mark.slow
 def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
     modes = [
         f"{kind} {r}/{r}{end}"

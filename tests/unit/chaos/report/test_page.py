@@ -84,6 +84,7 @@ def tags_of(page: str) -> Tags:
     return tags
 
 
+@pytest.mark.slow
 def test_everything_is_written_beside_the_recording(built: Path) -> None:
     names = {path.name for path in (built / "charts").iterdir()}
     assert names == {
@@ -164,6 +165,7 @@ def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
     assert "In 1 of 2 trials, such as drop: #7 is gone." in page
 
 
+@pytest.mark.slow
 def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None:
     recording, notes = recording_of(rate=30)
     [trial] = recording.trials

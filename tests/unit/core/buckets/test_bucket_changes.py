@@ -20,6 +20,7 @@ from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, Revision, encode_fact
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import CodecError
+from tests.search import sized
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 BUCKET = Bucket(b"default", b"b")
@@ -84,7 +85,7 @@ def _facts(draw):
     return encode_changes(BUCKET, changes)
 
 
-@settings(max_examples=300)
+@settings(max_examples=sized(100, thorough=1500))
 @given(_facts(), _facts(), _facts())
 def test_the_join_is_commutative_associative_and_idempotent_to_the_byte(a, b, c):
     ab = join_changes(a, b)

@@ -1,11 +1,11 @@
 """How much the tests of moves try."""
 
-import os
+from tests.search import SEARCH, sized
 
-IS_THOROUGH = bool(os.environ.get("DYNAMO_MOVES_THOROUGH"))
+IS_THOROUGH = SEARCH.is_thorough
 """Every size of cluster, and ten times as many seeds. It takes some minutes."""
 
 
 def seeds(usual):
     """The seeds of a random test."""
-    return range(usual * 10 if IS_THOROUGH else usual)
+    return range(sized(usual, thorough=10 * usual))

@@ -21,6 +21,7 @@ from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of
 from dynamo.storage.trees import Trees
+from tests.search import sized
 from tests.simulation.support.loop import simulate
 from tests.simulation.support.world import until
 from tests.unit.storage.samples import A, Told, blind, key, state
@@ -172,7 +173,7 @@ async def act(kept: Kept, action: tuple[str, bytes | None], turn: int) -> None:
 
 
 @given(st.lists(actions, max_size=40))
-@settings(max_examples=300)
+@settings(max_examples=sized(100, thorough=1500))
 def test_trees_and_index_match_the_objects_whatever_happened(
     history: list[tuple[str, bytes | None]],
 ) -> None:
