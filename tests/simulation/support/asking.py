@@ -11,7 +11,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.node.node import Node
-from dynamo.node.requests.coordinator import Written
+from dynamo.node.requests.coordinator import Coordinator, Written
 from tests.simulation.support.world import World
 
 BUCKET = b"b"
@@ -104,14 +104,20 @@ async def delete(
     """
 
     async def deleted(node: Node) -> bool:
-        coordinator = copy.copy(node.coordinator)
-
-        async def get(key: Key, quorum: ReadQuorum, **how: Any) -> Siblings:
-            state = await node.coordinator.get(key, quorum, **how)
-            overhear(state)
-            return state
-
-        coordinator.get = get  # type: ignore[method-assign]
+        coordinator = overhearing(node.coordinator, overhear)
         return await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
 
     return await world.call(at, deleted)
+
+
+def overhearing(coordinator: Coordinator, overhear: Callable[[Siblings], None]) -> Coordinator:
+    """A stand-in for a coordinator, which shows `overhear` what each of its reads finds."""
+
+    async def get(*what: Any, **how: Any) -> Siblings:
+        state = await coordinator.get(*what, **how)
+        overhear(state)
+        return state
+
+    overheard = copy.copy(coordinator)
+    overheard.get = get
+    return overheard

@@ -80,6 +80,8 @@ class Plan:
 def draw(seed: int) -> Plan:
     """What a seed stands for. In most worlds the members change."""
     plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
+    conditional = random.Random(f"{seed}/conditions").choice([0.0, 0.0, 0.2, 0.8])
+    plan = replace(plan, mix=replace(plan.mix, conditional=conditional))
     if rng.random() < 0.35:
         return plan
     kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]

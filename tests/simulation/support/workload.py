@@ -4,19 +4,27 @@ Each client remembers, per key, the values and the context it was last shown, an
 deletes on it, stale as it may be; or it writes blindly, or reads first. What it saw goes into the
 history with the write: that is all the checks judge from.
 
-How conflicts are treated is for the properties of a key's bucket to say, as its node knows them;
-so are the quorums, where a client names none.
+Clients call `api/`, as a door does. So the properties of a key's bucket say how conflicts are
+treated, and give the quorums where a client names none.
 """
 
 import asyncio
+import copy
 import random
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, TypeVar
 
+from msgspec import structs
+
+from dynamo.api.api import Api
+from dynamo.api.objects import Objects
+from dynamo.api.views import ObjectView
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.support.acknowledged import (
     check_copies,
@@ -24,7 +32,7 @@ from tests.simulation.support.acknowledged import (
     primaries_anywhere,
     replaced_by_next,
 )
-from tests.simulation.support.asking import Seen, delete, get, key_of, put, seen_in
+from tests.simulation.support.asking import Seen, key_of, overhearing, seen_in
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.history import Due, History
 from tests.simulation.support.process import ProcessDied
@@ -54,6 +62,7 @@ class Mix:
         write_quorums: one is drawn for each write.
         read_quorums: one is drawn for each read.
         unnamed: how many requests out of 1 name no quorum: that of the key's bucket holds.
+        conditional: how many writes out of 1 with a context are made only if it is still current.
         sizes_bytes: a value has at least one of these, drawn for each.
         timeout_s: of a request.
         follows_n_val: quorums are scaled to the `n_val` that the asked node knows.
@@ -70,6 +79,7 @@ class Mix:
     update: float = 0.3
     delete: float = 0.0
     unnamed: float = 0.0
+    conditional: float = 0.0
     sizes_bytes: Sequence[int] = (0,)
     timeout_s: float = 3.0
     follows_n_val: bool = False
@@ -82,14 +92,16 @@ class _Terms(NamedTuple):
         conflicts: how they are treated.
         keeps_all: no write replaces what its client did not see.
         read, write: what a read and a write need.
-        delete: what the two halves of a delete go by.
+        to_read, to_write, to_delete: the options that ask for this.
     """
 
     conflicts: Conflicts
     keeps_all: bool
     read: ReadQuorum
     write: WriteQuorum
-    delete: tuple[ReadQuorum, WriteQuorum]
+    to_read: RequestOptions = NO_OPTIONS
+    to_write: RequestOptions = NO_OPTIONS
+    to_delete: RequestOptions = NO_OPTIONS
 
 
 class Client:
@@ -101,6 +113,7 @@ class Client:
         self._mix = mix
         self._history = history
         self._rng: random.Random = world.rng(f"client/{name}")
+        self._conditions = world.rng(f"conditions/{name}")
         self._home = self._rng.choice(world.names)
         self._seen: dict[str, Seen] = {}
         self._writes = 0
@@ -139,14 +152,26 @@ class Client:
         if self._rng.random() < self._mix.unnamed:
             # Of a delete it is promised what any write of the bucket is.
             read, write = properties.read_quorum(), properties.write_quorum()
-            return _Terms(conflicts, keeps_all, read, write, properties.delete_quorums())
+            return _Terms(conflicts, keeps_all, read, write)
         read = self._rng.choice(self._mix.read_quorums)
         write = self._rng.choice(self._mix.write_quorums)
         if self._mix.follows_n_val:
             n = properties.n_val
             read = replace(read, n=n, r=max(round(read.r * n / read.n), 1))
             write = replace(write, n=n, w=max(round(write.w * n / write.n), 1))
-        return _Terms(conflicts, keeps_all, read, write, (read, write))
+        to_read = RequestOptions(
+            n_val=read.n,
+            r=read.r,
+            pr=read.pr,
+            notfound_ok=read.notfound_ok,
+            sloppy_quorum=read.sloppy,
+        )
+        to_write = RequestOptions(
+            n_val=write.n, w=write.w, pw=write.pw, dw=write.dw, sloppy_quorum=write.sloppy
+        )
+        # Both halves of a delete are sloppy, or neither is.
+        to_delete = structs.replace(to_write, r=read.r, pr=read.pr, notfound_ok=read.notfound_ok)
+        return _Terms(conflicts, keeps_all, read, write, to_read, to_write, to_delete)
 
     async def get(self, key: str) -> bool:
         """Read; returns whether there was an answer."""
@@ -154,9 +179,11 @@ class Client:
         quorum = terms.read
         node, timeout_s = self._home, self._mix.timeout_s
         due = self._history.due(key, quorum)
-        work = get(self._world, node, key_of(key), quorum, timeout_s=timeout_s)
+        work = self._world.ask(
+            node, lambda api: api.objects.get(key_of(key), terms.to_read, timeout_s)
+        )
         try:
-            state = await self._patiently(node, work)
+            state = (await self._patiently(node, work)).state
         except (DynamoError, ProcessDied, TimeoutError) as error:
             self._note(f"get {key} at {node} r={quorum.r}: {error!r}")
             return False
@@ -189,32 +216,37 @@ class Client:
         number = self._history.invoke(key, text, saw, stamp_ms=stamp_ms)
         what = f"put {text} to {key} at {node} w={quorum.w} over {sorted(saw)}"
         self._note(what)
-        work = put(
-            self._world,
-            node,
-            key_of(key),
-            text,
-            quorum,
-            context=seen.context if seen else None,
-            conflicts=terms.conflicts,
-            bytes_min=self._rng.choice(self._mix.sizes_bytes),
-            timeout_s=timeout_s,
-            return_state=self._rng.random() < 0.3,
-        )
+        body = text.encode().ljust(self._rng.choice(self._mix.sizes_bytes))
+        returns = self._rng.random() < 0.3
+        is_conditional = seen is not None and self._conditions.random() < self._mix.conditional
+
+        async def write(api: Api) -> ObjectView | None:
+            objects, left_s = api.objects, timeout_s
+            if is_conditional:
+                left_s = await objects.require(
+                    key_of(key), lambda view: view.is_version(seen.context), terms.to_read, left_s
+                )
+            value = Value(body=body, modified_at_ms=stamp_ms if is_conditional else api.wall_ms())
+            context = seen.context if seen else None
+            return await objects.put(
+                key_of(key), value, context, terms.to_write, left_s, return_object=returns
+            )
+
+        work = self._world.ask(node, write)
         replaced = frozenset[str]()
         if seen is None and terms.conflicts is not Conflicts.SIBLINGS:
             replaced = replaced_by_next(self._world, key, quorum, node)
         before = primaries_anywhere(self._world, key, terms.write.n)
         outcome, written = await self._outcome(what, node, work)
         self._history.ended(number, outcome, quorum)
-        if written is not None:
-            self._note(f"{what}: {outcome.value} acks={written.acks}")
+        if outcome is Outcome.ACKNOWLEDGED:
+            self._note(f"{what}: {outcome.value}")
             self._check_acknowledged(number, terms, node, before)
             if replaced and (
                 wrong := check_piles(self._world, self._history.write(number), replaced)
             ):
                 self._violated("piles", key, wrong)
-            if written.state is not None:
+            if written is not None:
                 self._show(key, written.state)
 
     async def delete(self, key: str, seen: Seen | None) -> None:
@@ -222,7 +254,7 @@ class Client:
         self._writes += 1
         name, history = f"{self._name}.{self._writes}x", self._history
         terms = self._terms(key)
-        read, write = terms.read, terms.write
+        read, write = replace(terms.read, sloppy=terms.write.sloppy), terms.write
         node, timeout_s = self._home, self._mix.timeout_s
         what = f"delete {name} of {key} at {node} r={read.r} w={write.w}"
         due = history.due(key, read)
@@ -236,23 +268,20 @@ class Client:
         def overhear(state: Siblings) -> None:
             values = seen_in(state).values
             history.show(key, values)
-            self._check_shown(key, values, due, terms)
+            self._check_shown(key, values, due, terms._replace(read=read))
             covers(values)
 
         if seen is not None:
             covers(seen.values)
-        work = delete(
-            self._world,
-            node,
-            key_of(key),
-            *terms.delete,
-            context=seen.context if seen else None,
-            conflicts=terms.conflicts,
-            timeout_s=timeout_s,
-            overhear=overhear,
-        )
+
+        async def work(api: Api) -> bool:
+            objects, context = overheard(api.objects, overhear), seen.context if seen else None
+            return (
+                await objects.delete(key_of(key), context, terms.to_delete, timeout_s)
+            ).was_there
+
         before = primaries_anywhere(self._world, key, terms.write.n)
-        outcome, deleted = await self._outcome(what, node, work)
+        outcome, deleted = await self._outcome(what, node, self._world.ask(node, work))
         if not numbers:
             return  # Its read failed, or is still under way: nothing was written on its behalf.
         if deleted is not None:
@@ -315,3 +344,10 @@ class Client:
 
     def _note(self, text: str) -> None:
         self._world.trace.note(f"{self._name} {text}")
+
+
+def overheard(objects: Objects, overhear: Callable[[Siblings], None]) -> Objects:
+    """The same interface, which shows `overhear` what the read of a delete finds."""
+    objects = copy.copy(objects)
+    objects._coordinator = overhearing(objects._coordinator, overhear)
+    return objects

@@ -7,7 +7,8 @@ part draws from a generator of its own, so that a change in one does not shift t
     world.start("n1"), stop, crash, freeze, thaw, set_clock, add_twin    machines
     world.wipe("n1"), lie, corrupt                                       their disks
     world.network.cut, heal_all, reset                                   links
-    world.call("n1", lambda node: node.coordinator.get(...))             a client of that node
+    world.ask("n1", lambda api: api.objects.get(...))                    a client of that node
+    world.call("n1", lambda node: node.coordinator.get(...))             the same, below `api/`
 """
 
 import asyncio
@@ -20,6 +21,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from dynamo.api.api import Api
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.facts import Fact
@@ -93,6 +95,7 @@ class Machine:
         level_max: the highest level that its program knows.
         seeds: the machines that its settings name, by their nodes; None for the first of the world.
         node: what runs; None between a crash and the next start.
+        api: what its doors would call.
         process: of that node.
         starts: how often a node was started here.
         skew_ms: how much the clock on the wall is fast.
@@ -114,6 +117,7 @@ class Machine:
         self.level_max = LEVEL_MAX
         self.seeds: dict[NodeId, str] | None = None
         self.node: Node | None = None
+        self.api: Api | None = None
         self.process: Process | None = None
         self.engine: MemoryEngine | None = None
         self.starts = 0
@@ -213,6 +217,7 @@ class World:
                 wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
                 frame_bytes_max=self.options.frame_bytes_max,
             )
+            machine.api = Api(machine.node)
             machine.node.view.on_placement.append(lambda: self._note_placement(machine))
             await machine.node.start()
 
@@ -290,7 +295,7 @@ class World:
             self.lose_tail(name)
         if machine.node is not None:
             self.counts.update(_counted(machine.node))
-        machine.node = machine.process = machine.engine = machine.gave_up = None
+        machine.node = machine.api = machine.process = machine.engine = machine.gave_up = None
 
     async def stop(self, name: str) -> None:
         """Shut the node down as an operator would."""
@@ -427,6 +432,11 @@ class World:
         if machine.process is None or machine.node is None:
             raise ProcessDied(name)
         return await machine.process.call(request(machine.node))
+
+    async def ask(self, name: str, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T:
+        """Like `call`, through the interface that the doors use."""
+        api = self.machines[NodeId(name)].api
+        return await self.call(name, lambda _node: request(api))
 
     def node(self, name: str) -> Node:
         """The running node of that name."""
