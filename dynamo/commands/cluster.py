@@ -14,6 +14,7 @@ from dynamo.client.client import Client
 from dynamo.client.reports import checked
 from dynamo.commands.moves_printing import print_preview, print_status
 from dynamo.commands.printing import Exit, print_json
+from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
 from dynamo.core.moves.report import MoveStatus, Preview
@@ -63,7 +64,10 @@ def _weights(ctx: click.Context, option: click.Parameter, given: Sequence[str]) 
 
 @click.group()
 def cluster() -> None:
-    """Add, replace and retire nodes while the cluster serves."""
+    """Add, replace, retire and upgrade nodes while the cluster serves."""
+
+
+cluster.add_command(upgrade)
 
 
 @cluster.command(

@@ -4,17 +4,22 @@ Release 0.1.0 knows level 1. A later program sends and stores only what its clus
 so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
 """
 
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.errors import CodecError
+from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
 LEVEL_MAX: Final = 2
 """The highest level that this program knows."""
+
+_NAMED_MAX: Final = 10
+_Name = TypeVar("_Name", bound=str)
 
 
 class Program(NamedTuple):
@@ -61,3 +66,18 @@ def decode_level(fact: Fact) -> int:
     if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
         raise CodecError("a level is a number from 1 to 255")
     return fact.version[0]
+
+
+def listed(reasons: Mapping[_Name, str]) -> str:
+    """Nodes with what is wrong with each, such as "n2 is down, n3 runs version 0.1.0"."""
+    named = [f"{node} {reason}" for node, reason in reasons.items()]
+    more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
+    return ", ".join(named[:_NAMED_MAX]) + more
+
+
+def obstacles_in_words(obstacles: Mapping[_Name, str]) -> str:
+    """Why the level cannot be raised, and the remedy."""
+    return (
+        f"{listed(obstacles)}. Start every node with version {VERSION}, or remove those that are"
+        " gone for good"
+    )

@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 
 from dynamo.core.cluster.facts import LEVEL, Fact
-from dynamo.core.cluster.levels import Program, level_fact
+from dynamo.core.cluster.levels import Program, level_fact, listed, obstacles_in_words
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
@@ -40,8 +40,6 @@ log = logging.getLogger(__name__)
 CHECK_S_MAX = 2.0
 PREPARE_S_MAX = 5.0
 RETRY_S = 1.0
-
-_NAMED_MAX = 10
 
 
 class Upgrade(Part):
@@ -120,12 +118,11 @@ class Upgrade(Part):
             return
         if obstacles := await self.obstacles():
             raise LevelTooLow(
-                f"the cluster stays at level {self._view.level}: {_listed(obstacles)}. Every node"
-                f" must run version {VERSION}; remove those that are gone for good"
+                f"the cluster stays at level {self._view.level}: {obstacles_in_words(obstacles)}"
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
-                f"the upgrade has begun and is not complete: {_listed(failures)}. The cluster"
+                f"the upgrade has begun and is not complete: {listed(failures)}. The cluster"
                 f" serves at level {self._view.level}; run the upgrade again"
             )
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
@@ -204,9 +201,3 @@ class Upgrade(Part):
         if level > self._lock.level:
             self._lock.raise_level(level)
             self._instances.end_below(level)
-
-
-def _listed(reasons: Mapping[NodeId, str]) -> str:
-    named = [f"{node} {reason}" for node, reason in reasons.items()]
-    more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
-    return ", ".join(named[:_NAMED_MAX]) + more

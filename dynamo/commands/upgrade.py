@@ -1,0 +1,58 @@
+"""`dynamo cluster upgrade`: raises the level of a cluster whose nodes all run a new version."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import click
+
+from dynamo.bench.options import asks_nodes
+from dynamo.client.answers import JsonObject
+from dynamo.client.client import Client
+from dynamo.client.errors import Refused
+from dynamo.client.reports import checked
+from dynamo.core.cluster.levels import UpgradeStatus, obstacles_in_words
+from dynamo.version import VERSION
+
+TIMEOUT_S: Final = 30.0
+
+
+@click.command(epilog="\b\nExample:\n  dynamo cluster upgrade --yes")
+@asks_nodes
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def upgrade(urls: list[str], yes: bool) -> None:
+    """Switch on the features of a new version, after all nodes were restarted with it.
+
+    Until then each node can go back to the old version. The cluster serves throughout. If the
+    command is interrupted, run it again.
+    """
+    status = _ask(urls, Client.check_upgrade)
+    if status.level >= status.level_max:
+        click.echo(f"the cluster is at level {status.level} already, the highest of this version")
+        return
+    if status.obstacles:
+        raise click.ClickException(
+            f"the cluster stays at level {status.level}: {obstacles_in_words(status.obstacles)}"
+        )
+    click.echo(f"All nodes can go from level {status.level} to level {status.level_max}.")
+    for warning in status.warnings:
+        click.echo(f"warning: {warning}")
+    click.echo("There is no way back: older versions cannot join, nor open the data directories.")
+    if not yes:
+        click.confirm("Upgrade the cluster?", abort=True)
+    click.echo(f"the cluster is at level {_ask(urls, Client.upgrade).level}")
+
+
+def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> UpgradeStatus:
+    async def asked() -> JsonObject:
+        async with Client(urls, timeout_s=TIMEOUT_S) as client:
+            return await request(client)
+
+    try:
+        return checked(asyncio.run(asked()), UpgradeStatus)
+    except Refused as error:
+        if error.status != 404:
+            raise
+        raise click.ClickException(
+            f"the node that was asked runs version 0.1.0: restart every node with {VERSION} first"
+        ) from error

@@ -1,0 +1,42 @@
+"""`dynamo cluster upgrade` asks before it does what cannot be undone."""
+
+import asyncio
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.core.cluster.levels import UpgradeStatus
+from tests.unit.commands.test_cluster import answers
+
+PATH = "/admin/cluster/upgrade"
+
+
+async def upgrade(node, *flags, typed="", level=1, obstacles=None):
+    for method, at in (("GET", level), ("POST", 2)):
+        status = UpgradeStatus(level=at, level_max=2, obstacles=obstacles or {}, warnings=["mind"])
+        answers(node, f"{method} {PATH}", status)
+    words = ["cluster", "upgrade", *flags, "--node", node.url]
+    done = await asyncio.to_thread(CliRunner().invoke, main, words, input=typed)
+    return done, "POST" in [method for method, *_ in node.asked]
+
+
+@pytest.mark.parametrize(
+    ("flags", "typed", "agreed"), [((), "y\n", True), ((), "\n", False), (("--yes",), "", True)]
+)
+async def test_it_says_that_there_is_no_way_back_and_needs_a_yes(node, flags, typed, agreed):
+    done, has_switched = await upgrade(node, *flags, typed=typed)
+    assert "no way back" in done.output
+    assert "mind" in done.output
+    assert (has_switched, done.exit_code) == (agreed, 0 if agreed else 1)
+
+
+async def test_it_names_the_node_that_is_in_the_way(node):
+    done, has_switched = await upgrade(node, "--yes", obstacles={"n3": "is down"})
+    assert (has_switched, done.exit_code) == (False, 1)
+    assert "n3 is down" in done.output
+
+
+async def test_it_can_be_run_again(node):
+    done, has_switched = await upgrade(node, level=2)
+    assert (has_switched, done.exit_code) == (False, 0)
