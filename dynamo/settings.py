@@ -30,6 +30,7 @@ from dynamo.core.buckets.property_rules import (
     nearest_name,
 )
 from dynamo.core.ids import Address, NodeId, is_node_id
+from dynamo.core.lifetimes import lifetime_errors
 from dynamo.errors import ConfigError
 
 _Raw = dict[str, object]
@@ -218,7 +219,7 @@ def _check_properties(
                 f" the nearest known is {nearest_name(name)}"
             )
     good, reasons = coerced(given)
-    for name in reasons:
+    for name in reasons | lifetime_errors(good):
         raise ConfigError(
             f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
         )

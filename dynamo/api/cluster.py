@@ -1,5 +1,6 @@
 """Changes of a cluster: of its members, and of its level."""
 
+from dynamo.api.expiry import dormant_ttls
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.node.node import Node
 
@@ -13,6 +14,7 @@ class Cluster:
 
     def __init__(self, node: Node) -> None:
         self.plans = node.plans
+        self._node = node
         self._view = node.view
         self._upgrade = node.upgrade
 
@@ -21,7 +23,9 @@ class Cluster:
         level, level_max = self._view.level, self._upgrade.level_max
         obstacles = await self._upgrade.obstacles() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
-        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=[])
+        return UpgradeStatus(
+            level=level, level_max=level_max, obstacles=named, warnings=dormant_ttls(self._node)
+        )
 
     async def upgrade(self) -> UpgradeStatus:
         """Raise the level; for errors see `Upgrade.run`."""

@@ -1,26 +1,31 @@
-"""Reads, writes and deletes of objects: quorums from properties, limits, conditions.
+"""Reads, writes, touches and deletes of objects: quorums and TTLs, limits, conditions.
 
 Arguments that all requests have:
 
     asked        the parts of the quorum that the client chose; the bucket gives the others
     timeout_s    for the whole request
     trace        from `new_trace`, if the client wants a receipt
+    session      from `session`, if the client sent a token; the request brings it up to date
 """
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dynamo.api.buckets import Buckets
+from dynamo.api.expiry import expires_at_ms
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
+from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.node import Node
 from dynamo.node.requests.reads.read import ReadReport
+from dynamo.node.requests.touching import touch
 from dynamo.node.requests.tracing import Trace as Trace
 
 _ENTRY_BYTES: Final = 4  # about what the encoding of a value adds to each text
@@ -36,6 +41,21 @@ class ConditionFailed(BadRequest):
     def __init__(self, view: ObjectView) -> None:
         super().__init__("the condition does not hold")
         self.view = view
+
+
+class Stored(NamedTuple):
+    """The result of a write.
+
+    Attributes:
+        view: the object after it, if the client asked for that.
+        left_ms: the time until the value expires; None if it does not.
+    """
+
+    view: ObjectView | None = None
+    left_ms: int | None = None
+
+
+_STORED: Final = Stored()
 
 
 class Deleted(NamedTuple):
@@ -57,6 +77,9 @@ class Objects:
     """
 
     def __init__(self, node: Node, buckets: Buckets) -> None:
+        self._node = node
+        self._counters = node.stats.counters
+        self._cluster_ms = node.cluster_ms
         self._coordinator = node.coordinator
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
@@ -67,10 +90,27 @@ class Objects:
         """A record of what the replicas answer, from which a receipt is made."""
         return Trace(self._stopwatch_s)
 
+    def session(self, tokens: str) -> Session:
+        """The session of a client's token.
+
+        Raises:
+            BadRequest: it is no token.
+            LevelTooLow: the cluster is at level 1.
+        """
+        self._node.view.require_level(2, "a session token")
+        return Session.of(tokens)
+
     async def get(
-        self, key: Key, asked: RequestOptions, timeout_s: float, trace: Trace | None = None
+        self,
+        key: Key,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: Session | None = None,
+        *,
+        is_counted: bool = True,
     ) -> ObjectView:
-        """Read an object.
+        """Read an object, and count it as a hit or a miss.
 
         Raises:
             Overloaded: too many large values are being read.
@@ -79,12 +119,23 @@ class Objects:
         quorum, report, get = properties.read_quorum(asked), ReadReport(), self._coordinator.get
         if self._large.expects(key):
             async with self._large.turn():
-                state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
+                state = await get(
+                    key, quorum, timeout_s=timeout_s, trace=trace, report=report, session=session
+                )
         else:
-            state = await get(key, quorum, timeout_s=timeout_s, trace=trace, report=report)
-        view = view_of(state, properties.conflicts, by_stand_ins=not report.primaries)
+            state = await get(
+                key, quorum, timeout_s=timeout_s, trace=trace, report=report, session=session
+            )
+        view = view_of(
+            state, properties.conflicts, self._cluster_ms, by_stand_ins=not report.primaries
+        )
         if view.values and len(view.values[0][1].body) > VALUE_BYTES:
             self._large.note(key)
+        if is_counted and view.exists:
+            self._counters.read_hits += 1
+        elif is_counted:
+            self._counters.read_misses += 1
+            self._counters.read_expired += view.expired > 0
         return view
 
     async def require(
@@ -94,6 +145,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
+        session: Session | None = None,
     ) -> float:
         """Check the condition of the `put` or `delete` that follows. Returns the seconds left.
 
@@ -104,7 +156,7 @@ class Objects:
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
-        view = await self.get(key, asked, timeout_s, trace)
+        view = await self.get(key, asked, timeout_s, trace, session, is_counted=False)
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -120,12 +172,16 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
+        session: Session | None = None,
         *,
         return_object: bool = False,
-    ) -> ObjectView | None:
-        """Store a value, which replaces what `context` covers. Returns the object if asked to.
+    ) -> Stored:
+        """Store a value, which replaces what `context` covers.
+
+        It expires after the TTL of the request, or else of the bucket.
 
         Raises:
+            BadRequest, LevelTooLow: as for `expires_at_ms`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
         properties = self._properties(key.bucket_type, key.bucket)
@@ -134,6 +190,8 @@ class Objects:
             raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
         if len(value.body) > VALUE_BYTES:
             self._large.note(key)
+        if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
+            value = replace(value, expires_at_ms=at_ms)
         written = await self._coordinator.put(
             key,
             value,
@@ -143,8 +201,48 @@ class Objects:
             timeout_s=timeout_s,
             return_state=return_object,
             trace=trace,
+            session=session,
         )
-        return None if written.state is None else view_of(written.state, properties.conflicts)
+        if return_object and written.state is not None:
+            view = view_of(written.state, properties.conflicts, self._cluster_ms)
+            return Stored(view, self._left_ms(at_ms))
+        return _STORED if at_ms is None else Stored(None, self._left_ms(at_ms))
+
+    async def touch(
+        self,
+        key: Key,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: Session | None = None,
+    ) -> Stored | None:
+        """Let an object expire after the TTL of the request or bucket. None if there is no value.
+
+        Raises:
+            BadRequest: neither has a TTL.
+            LevelTooLow: the cluster is at level 1.
+        """
+        properties = self._properties(key.bucket_type, key.bucket)
+        quorums = properties.read_quorum(asked), properties.write_quorum(asked)
+        if asked.ttl_s is None and not properties.lifetime.ttl_s:
+            raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
+        self._node.view.require_level(2, "expiry")
+        at_ms = expires_at_ms(self._node, properties, asked)
+        is_touched = await touch(
+            self._coordinator,
+            self._cluster_ms,
+            key,
+            at_ms,
+            quorums,
+            properties.conflicts,
+            timeout_s=timeout_s,
+            trace=trace,
+            session=session,
+        )
+        return Stored(None, self._left_ms(at_ms)) if is_touched else None
+
+    def _left_ms(self, at_ms: int | None) -> int | None:
+        return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
 
     async def delete(
         self,
@@ -153,6 +251,7 @@ class Objects:
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
+        session: Session | None = None,
     ) -> Deleted:
         """Delete what `context` covers, or without it what a read finds."""
         properties, report = self._properties(key.bucket_type, key.bucket), ReadReport()
@@ -164,6 +263,7 @@ class Objects:
             timeout_s=timeout_s,
             trace=trace,
             report=report,
+            session=session,
         )
         return Deleted(was_there, not (was_there or report.primaries))
 

@@ -1,5 +1,7 @@
 """An object as clients see it: its values, and the context for the next write."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from dynamo.core.codec import encode_context
@@ -14,11 +16,14 @@ class ObjectView(msgspec.Struct, frozen=True):
     """An object as clients see it.
 
     Attributes:
-        values: with their dots, tombstones included.
+        values: with their dots, tombstones included. Expired values are left out; if no
+            value is alive, they are shown as tombstones.
         context: encoded. It covers all siblings, even if only one of them is shown.
         exists: whether any of the values is no tombstone.
         state: all that the replicas hold.
         is_from_stand_ins: no primary has answered, so older values may be missing.
+        expired: how many values have expired.
+        now_ms: the cluster time of the view; 0 if no value has an instant of expiry.
     """
 
     values: list[tuple[Dot, Value]]
@@ -26,6 +31,8 @@ class ObjectView(msgspec.Struct, frozen=True):
     exists: bool
     state: Siblings
     is_from_stand_ins: bool = False
+    expired: int = 0
+    now_ms: int = 0
 
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""
@@ -33,10 +40,29 @@ class ObjectView(msgspec.Struct, frozen=True):
         return bool(self.values) and context in (self.state.context(), self.state.seen())
 
 
-def view_of(state: Siblings, conflicts: Conflicts, *, by_stand_ins: bool = False) -> ObjectView:
-    """The object with this state, in a bucket that resolves conflicts in this way."""
-    values = visible_values(state, conflicts)
-    exists = False
+def view_of(
+    state: Siblings,
+    conflicts: Conflicts,
+    cluster_ms: Callable[[], int],
+    *,
+    by_stand_ins: bool = False,
+) -> ObjectView:
+    """The object with this state now, in a bucket that resolves conflicts in this way."""
+    values, context = visible_values(state, conflicts), encode_context(state.context())
+    exists = may_expire = False
     for _, value in values:
         exists = exists or not value.deleted
-    return ObjectView(values, encode_context(state.context()), exists, state, by_stand_ins)
+        may_expire = may_expire or value.expires_at_ms is not None
+    if not may_expire:
+        return ObjectView(values, context, exists, state, by_stand_ins)
+    now_ms = cluster_ms()
+    shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
+    expired = len(values) - len(shown)
+    exists = any(not value.deleted for _, value in shown)
+    if not exists:
+        shown = [(dot, _as_tombstone(value)) for dot, value in values]
+    return ObjectView(shown, context, exists, state, by_stand_ins, expired, now_ms)
+
+
+def _as_tombstone(value: Value) -> Value:
+    return Value(body=b"", content_type="", modified_at_ms=value.modified_at_ms, deleted=True)

@@ -3,6 +3,7 @@
 Error texts are Riak's to the letter where Riak has one, because clients match on them.
 """
 
+import math
 import re
 from collections.abc import Mapping
 from functools import lru_cache
@@ -11,6 +12,8 @@ import msgspec
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
+from dynamo.core.lifetimes import ALLOWED, lifetime_errors
+from dynamo.core.session_tokens import Session
 from dynamo.errors import BadRequest, DeadlineExceeded
 from dynamo.http.paths import decode
 
@@ -18,6 +21,8 @@ TIMEOUT_S_MAX = 3600.0
 """The longest timeout of a request for an object; longer ones are shortened."""
 
 WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,1000}")
+
+_NUMBER = re.compile(r"[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?|\.[0-9]{1,30}")
 
 QUORUM_PARAMETERS = ("r", "w", "dw", "rw", "pw", "pr", "node_confirms")
 BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis")
@@ -44,11 +49,12 @@ class Parameters(msgspec.Struct, frozen=True):
     """The query of a request for an object.
 
     Attributes:
-        asked: the quorum, as far as it is given.
+        asked: the quorum and the TTL, as far as they are given.
         timeout_ms: for the whole request; None if it is not given.
         vtag: the tag of the one sibling to show.
         return_body: whether a write answers with what a read would show.
         trace: whether the answer gets a receipt.
+        session: from the header with its token; never in the result of `parse_parameters`.
     """
 
     asked: RequestOptions = NO_OPTIONS
@@ -56,6 +62,16 @@ class Parameters(msgspec.Struct, frozen=True):
     vtag: str | None = None
     return_body: bool = False
     trace: bool = False
+    session: Session | None = None
+
+    def check_without_ttl(self) -> None:
+        """Check that a request which sets no expiry was not given one.
+
+        Raises:
+            BadRequest: it was.
+        """
+        if self.asked.ttl_s is not None or self.asked.ttl_jitter is not None:
+            raise BadRequest("ttl_s and ttl_jitter are for writes, and for POST .../touch")
 
     def within_s(self, otherwise_s: float) -> float:
         """The timeout of the whole request in seconds.
@@ -106,6 +122,7 @@ def _parameters(query: str) -> Parameters:
     if given.get("sync_on_write", "default").lower() not in SYNC_WORDS:
         wrong.append(_BAD_SYNC)
     flags = {name: _flag(name, given, wrong) for name in BOOLEAN_PARAMETERS}
+    lifetime = _lifetime(given, wrong)
     if wrong:
         raise BadRequest("\n".join(wrong))
     asked = RequestOptions(
@@ -114,6 +131,8 @@ def _parameters(query: str) -> Parameters:
         basic_quorum=flags["basic_quorum"],
         notfound_ok=flags["notfound_ok"],
         sloppy_quorum=_SLOPPY.get(given.get("sloppy_quorum", "").lower()),
+        ttl_s=lifetime.get("ttl_s"),
+        ttl_jitter=lifetime.get("ttl_jitter"),
     )
     return Parameters(
         asked=NO_OPTIONS if asked == NO_OPTIONS else asked,
@@ -163,6 +182,19 @@ def _flag(name: str, given: Mapping[str, str], wrong: list[str]) -> bool | None:
     if value not in ("true", "false", "default"):
         wrong.append(f"{name} query parameter must be true or false")
     return None if value == "default" else value == "true"
+
+
+def _lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, float]:
+    """`ttl_s` and `ttl_jitter`, as far as they are given."""
+    if "ttl" in given:  # ignored, it would keep for ever what its client wants gone
+        wrong.append("there is no query parameter ttl: use ttl_s, in seconds")
+    numbers = {
+        name: float(given[name]) if _NUMBER.fullmatch(given[name]) else math.nan
+        for name in ALLOWED
+        if name in given
+    }
+    wrong += [f"{name} query parameter {why}" for name, why in lifetime_errors(numbers).items()]
+    return numbers
 
 
 def _n_val(given: Mapping[str, str]) -> int | None:

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 Headers = Mapping[str, str]
 
-VARYING: Final = frozenset({b"content-length", b"x-riak-vclock"})
+VARYING: Final = frozenset({b"content-length", b"x-riak-vclock", b"x-dynamo-session"})
 """The headers that differ from one request of a client to the next."""
 
 

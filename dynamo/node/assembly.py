@@ -47,6 +47,7 @@ from dynamo.node.reports.local import Operations
 from dynamo.node.reports.reports import Reports
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.reads.searching import Searching
 from dynamo.node.requests.writes.forwarded import ForwardedWrites
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
@@ -158,6 +159,7 @@ class Assembly(ABC):
         self._leaving = self.elasticity.leaving
         self.plans = self.elasticity.plans
         self._joining = self._make_joining()
+        self._searching = self._make_searching()
         self.coordinator = self._make_coordinator()
         self.forwarded = ForwardedWrites(
             self.view.me, self.coordinator.forwarded, self._tasks, is_serving=lambda: self.serving
@@ -179,6 +181,7 @@ class Assembly(ABC):
             self._epochs,
             *self.elasticity.parts,
             self.upgrade,
+            self._searching,
             self.forwarded,
             self.listing,
             self.bucket_types,
@@ -353,6 +356,15 @@ class Assembly(ABC):
             settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
         )
 
+    def _make_searching(self) -> Searching:
+        return Searching(
+            self.view,
+            self._send,
+            self.replica,
+            self.stores.hints.targets,
+            replica_timeout_s=self.config.replica_timeout_s,
+        )
+
     def _make_coordinator(self) -> Coordinator:
         batches = PutBatches(
             self.view.me, self._send, state_bytes_max=self.config.siblings_bytes_max
@@ -373,6 +385,7 @@ class Assembly(ABC):
             self._versions,
             self.replica,
             WholeContexts(self.view.me, self.stores.known, self._send),
+            self._searching,
             self._epochs,
             self.stats,
             self.maintenance.pacer,

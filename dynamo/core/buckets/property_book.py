@@ -132,6 +132,15 @@ class PropertyBook:
                 now[encode_bucket(Bucket(bucket_type, name))] = properties.n_val
         return NVals(now, initial)
 
+    def ttls_s(self) -> dict[tuple[bytes, bytes], float]:
+        """The TTLs of active types, and of buckets that differ from their type."""
+        types = {name: one.lifetime.ttl_s for name, one in self._types.items()}
+        found = {(name, b""): ttl_s for name, ttl_s in types.items() if ttl_s}
+        for bucket, one in self._buckets.items():
+            if one.lifetime.ttl_s not in (0, types[bucket[0]]):
+                found[bucket] = one.lifetime.ttl_s
+        return found
+
     def types(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
         active = dict.fromkeys(self._types, True) | dict.fromkeys(self._waiting, False)

@@ -15,6 +15,9 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
     "Last-Modified": ("When the newest value was stored.", TEXT),
     "Link": ("Links of the value, and one up to its bucket.", TEXT),
     "X-Riak-Deleted": ("There is a tombstone.", {"type": "string", "const": "true"}),
+    "X-Dynamo-TTL": ("Seconds until the value expires, if it does.", {"type": "number"}),
+    "X-Dynamo-Expired": ("The value has expired.", {"type": "string", "const": "true"}),
+    "X-Dynamo-Session": ("The token for the session's next request, if this had one.", TEXT),
     "X-Dynamo-Replicas": (
         "What became of the request at each replica, where `trace=true` asks for it.",
         {
@@ -51,7 +54,9 @@ HEADERS: Final[Mapping[str, Json]] = {
 
 RECEIPT: Final = "X-Dynamo-Replicas"
 PRIMARIES: Final = "X-Dynamo-Primaries"
-SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", PRIMARIES, RECEIPT, EPOCH)
+TTL: Final = "X-Dynamo-TTL"
+OF_OBJECT: Final = (RECEIPT, EPOCH, "X-Dynamo-Session")
+SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", TTL, PRIMARIES, *OF_OBJECT)
 VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 
@@ -124,17 +129,23 @@ RESPONSES: Final[Mapping[str, Json]] = {
     "NotFound": answer(
         "No value is there, or no such bucket type; of a deleted key the tombstone is told.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("X-Riak-Deleted", "X-Riak-Vclock", PRIMARIES, RECEIPT, EPOCH),
+        ("X-Riak-Deleted", "X-Dynamo-Expired", "X-Riak-Vclock", PRIMARIES, *OF_OBJECT),
     ),
     "NotAcceptable": answer("`Accept` admits none of the formats.", PAGE_BODY),
     "BodyTooSlow": answer("The body did not arrive in time.", TEXT_BODY),
+    "LevelTooLow": answer(
+        "The request needs `dynamo cluster upgrade` first.",
+        TEXT_BODY,
+        ("X-Dynamo-Acks", "X-Dynamo-Definite"),
+    ),
     "NotUnmodified": answer(
-        "The object is not what `X-Riak-If-Not-Modified` says.",
-        PAGE_BODY,
-        (PRIMARIES, RECEIPT, EPOCH),
+        "The object is not what `X-Riak-If-Not-Modified` says, or the request needs"
+        " `dynamo cluster upgrade` first.",
+        {**TEXT_BODY, **PAGE_BODY},
+        ("X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
     "ConditionFailed": answer(
-        "A condition of the request does not hold.", PAGE_BODY, (PRIMARIES, RECEIPT, EPOCH)
+        "A condition of the request does not hold.", PAGE_BODY, (PRIMARIES, *OF_OBJECT)
     ),
     "TooLarge": answer("The body is too large, or the object with its metadata.", TEXT_BODY),
     "NotUnderstood": answer(

@@ -11,13 +11,14 @@ from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference
+from dynamo.http.openapi.schemas.properties import TTL_JITTER, TTL_S
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS, SYNC_WORDS
 from dynamo.http.resources.admin import (
     DIVERGENT_KEYS_DEFAULT,
     HINTS_WAIT_S_DEFAULT,
     HINTS_WAIT_S_MAX,
 )
-from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
+from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
 
 _QUORUM: Final[Json] = {
     "oneOf": [
@@ -95,6 +96,8 @@ _QUERY: Final = (
         WHOLE,
     ),
     _query("timeout", "Milliseconds for the whole request.", _MILLISECONDS),
+    _query("ttl_s", "Seconds until the value expires; 0 for never. Else the bucket's.", TTL_S),
+    _query("ttl_jitter", "The share by which `ttl_s` is drawn shorter or longer.", TTL_JITTER),
     _query("vtag", "Show the one sibling with this tag.", TEXT),
     _query("returnbody", "Whether to answer with what a read would show.", _TRUE_OR_FALSE),
     _query(
@@ -141,6 +144,12 @@ _HEADERS: Final = (
         "The epoch of the placement that the client knows; anything but a whole number is ignored.",
         {"type": "string", "examples": ["0"]},
     ),
+    _header(
+        SESSION,
+        "`new`, or the token of the last answer: a read shows at least what the session has read"
+        " or written. Several tokens are separated by commas.",
+        {"type": "string", "examples": ["new"]},
+    ),
     _header("If-None-Match", "Go on only if none of these tags is there.", _TAGS),
     _header("If-Match", "Go on only if one of these tags is there.", _TAGS),
     _header("If-Modified-Since", "Show only what is newer.", _DATE),
@@ -186,7 +195,8 @@ PARAMETERS: Final[Mapping[str, Json]] = {
 CONDITIONS: Final = ("If-None-Match", "If-Match", "If-Unmodified-Since")
 READING: Final = ("r", "pr", "node_confirms", "basic_quorum", "notfound_ok")
 WRITING: Final = ("w", "dw", "pw", "node_confirms", "sync_on_write", "asis")
-ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace")
+ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION)
+EXPIRING: Final = ("ttl_s", "ttl_jitter")
 DESCRIBING: Final = (
     "Content-Encoding",
     "Link",

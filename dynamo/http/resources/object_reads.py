@@ -20,7 +20,7 @@ from dynamo.http.negotiation import (
 )
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
-from dynamo.http.render import DRAWN_BITS, drawn, vtag
+from dynamo.http.render import DRAWN_BITS, drawn, expiry_line, vtag
 from dynamo.http.reply import (
     NO_PATH,
     NOT_ACCEPTABLE,
@@ -57,7 +57,7 @@ class ObjectReads:
         if wanted.timeout_ms == 0:  # Riak refuses a wrong type or quorum first
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        view = await api.objects.get(key, wanted.asked, timeout_s, trace)
+        view = await api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
         reply = self._shown(request, target, wanted, view)
         return by_stand_ins(reply) if view.is_from_stand_ins else reply
 
@@ -89,7 +89,9 @@ class ObjectReads:
         charset = headers.get("Accept-Charset")
         if form is None or not charset_admitted(charset, value.content_type):
             return NOT_ACCEPTABLE
-        if has_read_conditions(headers) and (refusal := self._unmet_read(request, view, vary)):
+        if has_read_conditions(headers) and (
+            refusal := self._unmet_read(request, view, vary + expiry_line(value, view.now_ms))
+        ):
             return refusal
         part = byte_range(wanted_range(headers, current_of(view).tag), len(value.body))
         if part is None or request.method != "GET":  # RFC 9110, 14.2
@@ -126,4 +128,5 @@ def _takes_any_value(headers: Headers) -> bool:
 
 
 def _deleted(view: ObjectView) -> Reply:
-    return NOT_FOUND._replace(head=f"{PLAIN}X-Riak-Deleted: true\r\n{context_line(view)}")
+    why = "X-Dynamo-Expired: true\r\n" if view.expired else ""
+    return NOT_FOUND._replace(head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_line(view)}")

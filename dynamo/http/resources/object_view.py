@@ -6,6 +6,7 @@ from dynamo.api.views import ObjectView
 from dynamo.http.negotiation import Current
 from dynamo.http.paths import Target
 from dynamo.http.render import (
+    expiry_line,
     http_date,
     index_lines,
     siblings_multipart,
@@ -32,7 +33,8 @@ def current_of(view: ObjectView) -> Current:
         dot, value = view.values[0]
         return Current(True, vtag(dot), value.modified_at_ms)
     newest_ms = max(value.modified_at_ms for _, value in view.values)
-    return Current(True, siblings_tag(view.context), newest_ms)
+    # An expiry changes what is shown, but not the context.
+    return Current(True, siblings_tag(view.context + bytes(view.expired)), newest_ms)
 
 
 def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -> Reply:
@@ -51,7 +53,7 @@ def siblings_reply(view: ObjectView, target: Target, form: str, boundary: str) -
     return Reply(
         300,
         f"Content-Type: multipart/mixed; boundary={boundary}\r\n{lines}",
-        siblings_multipart(view.values, target, boundary),
+        siblings_multipart(view.values, target, boundary, view.now_ms),
     )
 
 
@@ -72,4 +74,6 @@ def lone_lines(view: ObjectView, target: Target) -> str:
     version = version_lines(view, vtag(dot), value.modified_at_ms)
     if value.content_type not in _INERT_TYPES:
         version += _SANDBOX
+    if view.now_ms:
+        version += expiry_line(value, view.now_ms)
     return value_lines(value, target) + version + index_lines(value)

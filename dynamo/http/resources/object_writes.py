@@ -1,4 +1,4 @@
-"""PUT, POST and DELETE of an object. A write with conditions reads the object first."""
+"""PUT, POST, DELETE and touch of an object. A write with conditions reads the object first."""
 
 import asyncio
 
@@ -13,7 +13,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
-from dynamo.http.render import DRAWN_BITS, drawn, location
+from dynamo.http.render import DRAWN_BITS, drawn, location, ttl_line
 from dynamo.http.reply import (
     CONFLICT,
     DELETED,
@@ -99,16 +99,19 @@ class ObjectWrites:
         if isinstance(body, Reply):
             return body
         stored_at = target if target.key else replace(target, key=self._drawn().encode())
-        view = await api.objects.put(
+        view, left_ms = await api.objects.put(
             Key(stored_at.bucket_type, stored_at.bucket, stored_at.key),
             described.value(body, links, api.wall_ms()),
             context,
             wanted.asked,
             timeout_s,
             trace,
+            wanted.session,
             return_object=wanted.return_body,
         )
         reply = storing.stored if view is None else self._stored(request, stored_at, view)
+        if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
+            reply = reply._replace(head=reply.head + ttl_line(left_ms))
         if target.key:
             return reply
         return reply._replace(status=201, head=f"Location: {location(stored_at)}\r\n{reply.head}")
@@ -121,6 +124,17 @@ class ObjectWrites:
         value = view.values[0][1]
         head = lone_lines(view, target) + VARY
         return Reply(200 if value.body else 204, head, value.body)
+
+    async def touch(
+        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
+    ) -> Reply:
+        """POST to the path `touch` of an object."""
+        if request.content_length or request.derived[_conditional_methods]:
+            return text(400, "a touch takes no body and no conditions: use PUT for those\n")
+        api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
+        timeout_s = wanted.within_s(api.config.request_timeout_s)
+        touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
+        return NOT_FOUND if touched is None else Reply(204, ttl_line(touched.left_ms))
 
     async def delete(
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
@@ -137,7 +151,9 @@ class ObjectWrites:
             if refusal is not None:
                 return refusal
         key = Key(target.bucket_type, target.bucket, target.key)
-        deleted = await api.objects.delete(key, context, wanted.asked, timeout_s, trace)
+        deleted = await api.objects.delete(
+            key, context, wanted.asked, timeout_s, trace, wanted.session
+        )
         if deleted.was_there:
             return DELETED
         return by_stand_ins(NOT_FOUND) if deleted.is_from_stand_ins else NOT_FOUND
@@ -159,7 +175,9 @@ class ObjectWrites:
             )
 
         try:
-            return None, await self._api.objects.require(key, holds, wanted.asked, timeout_s, trace)
+            return None, await self._api.objects.require(
+                key, holds, wanted.asked, timeout_s, trace, wanted.session
+            )
         except ConditionFailed as failed:
             refusal = CONFLICT if _is_modified(request, failed.view) else PRECONDITION_FAILED
             return by_stand_ins(refusal) if failed.view.is_from_stand_ins else refusal, 0.0

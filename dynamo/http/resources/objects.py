@@ -6,10 +6,15 @@ and nothing else (Dynamo 4.4).
 
 With `?trace=true` the answer has a receipt in `X-Dynamo-Replicas`. It is sent once every replica
 has answered or failed, or when the request's time runs out.
+
+A request with a token in `X-Dynamo-Session` is answered with the next token.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
+
+from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
@@ -22,6 +27,7 @@ from dynamo.http.reply import Reply, at_once, receipt_line, text
 from dynamo.http.request import Request
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
+from dynamo.http.value_headers import SESSION
 
 _MISSING_CONTENT_TYPE = text(400, "Missing Content-Type request header")
 
@@ -39,7 +45,7 @@ class Objects:
 
     def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """GET or HEAD of an object."""
-        return self._handled(self._reads.read, request, target, query)
+        return self._handled(self._reads.read, request, target, query, takes_ttl=False)
 
     def store(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
@@ -49,16 +55,39 @@ class Objects:
 
     def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """DELETE of an object."""
-        return self._handled(self._writes.delete, request, target, query)
+        return self._handled(self._writes.delete, request, target, query, takes_ttl=False)
+
+    def touch(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """POST to the path `touch` of an object."""
+        return self._handled(self._writes.touch, request, target, query)
 
     def _handled(
-        self, handle: Handle, request: Request, target: Target, query: str
+        self, handle: Handle, request: Request, target: Target, query: str, takes_ttl: bool = True
     ) -> Awaitable[Reply]:
-        """Call `handle`. This is no coroutine, so that requests without a receipt cost no more."""
-        wanted = parse_parameters(query) if query else NO_PARAMETERS
+        """Call `handle`. This is no coroutine, so that plain requests cost no more."""
+        wanted = NO_PARAMETERS
+        if query:
+            wanted = parse_parameters(query)
+            if not takes_ttl:
+                wanted.check_without_ttl()
+        if SESSION in request.headers:
+            handle = partial(self._in_session, handle)
         if wanted.trace:
             return self._traced(handle, request, target, wanted)
         return handle(request, target, wanted, None)
+
+    async def _in_session(
+        self,
+        handle: Handle,
+        request: Request,
+        target: Target,
+        wanted: Parameters,
+        trace: Trace | None,
+    ) -> Reply:
+        """Call `handle` with the session of the request's token, and answer with the next."""
+        session = self._api.objects.session(request.headers[SESSION])
+        reply = await handle(request, target, replace(wanted, session=session), trace)
+        return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")
 
     async def _traced(
         self, handle: Handle, request: Request, target: Target, wanted: Parameters

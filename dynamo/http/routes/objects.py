@@ -7,10 +7,11 @@ from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ANY,
     JSON,
+    OF_OBJECT,
     PRIMARIES,
-    RECEIPT,
     SIBLINGS,
     TEXT_BODY,
+    TTL,
     VERSION,
     WHEN_WRITING,
     WITH_BODY,
@@ -25,6 +26,7 @@ from dynamo.http.openapi.parameters import (
     ANY_OBJECT,
     CONDITIONS,
     DESCRIBING,
+    EXPIRING,
     READING,
     WRITING,
 )
@@ -46,19 +48,28 @@ _READ: Final[Answers] = {
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
     "300": _SEVERAL,
-    "304": answer("The client has it already.", None, ("ETag", "Vary", PRIMARIES, RECEIPT, EPOCH)),
+    "304": answer("The client has it already.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)),
     "404": shared("NotFound"),
+    "409": shared("LevelTooLow"),
     "412": shared("ConditionFailed"),
 }
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer("A tombstone is stored.", None, ("Vary", RECEIPT, EPOCH)),
+    "204": answer("A tombstone is stored.", None, ("Vary", *OF_OBJECT)),
     "400": shared("BadDelete"),
     "404": shared("NotFound"),
+    "409": shared("LevelTooLow"),
     "412": shared("ConditionFailed"),
 }
 
-_STORING: Final = (*WRITING, *ANY_OBJECT, "returnbody", VCLOCK, *DESCRIBING)
+_TOUCHED: Final[Answers] = {
+    **WHEN_WRITING,
+    "204": answer("The value has its new expiry.", None, (TTL, *OF_OBJECT)),
+    "404": shared("NotFound"),
+    "409": shared("LevelTooLow"),
+}
+
+_STORING: Final = (*WRITING, *ANY_OBJECT, *EXPIRING, "returnbody", VCLOCK, *DESCRIBING)
 _VALUE: Final[Json] = {
     "description": "The value: any bytes, of the media type that `Content-Type` says.",
     "content": {
@@ -71,6 +82,7 @@ _WITH_VALUE: Final[Answers] = {
     **WITH_BODY,
     "404": shared("UnknownType"),
     "406": shared("NotAcceptable"),
+    "409": shared("LevelTooLow"),
     "415": answer("`Content-Type` is no media type.", TEXT_BODY),
 }
 _DRAWN: Final[Answers] = {
@@ -112,6 +124,16 @@ def routes() -> Iterator[Route]:
             is_advertised=False,  # as in Riak
         )
         if style != "Old":
+            yield Route(
+                "POST",
+                f"{keys}/{{key}}/touch",
+                lambda on: on.objects.touch,
+                f"touch{style}Object",
+                "Change when an object expires; it undoes no write or delete.",
+                _TOUCHED,
+                (*EXPIRING, *READING, *WRITING, *ANY_OBJECT),
+                tag=OBJECTS,
+            )
             yield Route(
                 "GET",
                 f"{keys}/{{key}}/preflist",

@@ -5,10 +5,12 @@ A read is coordinated by the node that receives it (`reads/`), a write by a prim
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TypeVar
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import (
+    decode_clock,
     decode_value,
     encode_siblings,
     encode_value,
@@ -20,6 +22,7 @@ from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.expiry import is_dead
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import (
@@ -35,6 +38,8 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.environment import Environment, catch_up
 from dynamo.node.requests.reads.hedged_read import HedgedRead, Hedging
 from dynamo.node.requests.reads.read import CopyRemoved, Read, ReadReport
+from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.session_writes import sure_primaries, write_in_session
 from dynamo.node.requests.slow_requests import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.client_update import Applied, ClientUpdate, received_update
@@ -68,6 +73,7 @@ class Coordinator:
         versions: VersionGenerator,
         replica: Replica,
         contexts: WholeContexts,
+        searching: Searching,
         epochs: Epochs,
         stats: Stats,
         pacer: Pacer,
@@ -79,6 +85,7 @@ class Coordinator:
         self._view = view
         self._epochs = epochs
         self._hedging = Hedging(env, view, replica)
+        self._searching = searching
         self._stats = stats
         self._pacer = pacer
         self._clock_s = env.loop.time
@@ -104,6 +111,7 @@ class Coordinator:
         timeout_s: float,
         trace: Trace | None = None,
         report: ReadReport | None = None,
+        session: Session | None = None,
     ) -> Siblings:
         """The merged state of `key` on the replicas that answer; EMPTY if it was never written.
 
@@ -113,6 +121,7 @@ class Coordinator:
             timeout_s: limit for the whole read.
             trace: the record for the receipt, if the client wants one.
             report: filled in with facts about the read.
+            session: the state has all that this knows of the key, and is added to it.
 
         Raises:
             BadRequest: the key is not valid.
@@ -147,6 +156,9 @@ class Coordinator:
                     await catch_up(self._epochs, route, until_s)
                 finally:
                     deadlines.remove(read)
+            if session is not None:
+                holders = read.primaries() if read.is_unanimous() else 0
+                state = await self._searching.complete(encoded, session, state, holders, until_s)
         except DynamoError as error:
             stats.counters.reads_unmet += 1
             failure = error
@@ -183,11 +195,12 @@ class Coordinator:
         timeout_s: float,
         return_state: bool = False,
         trace: Trace | None = None,
+        session: Session | None = None,
     ) -> Written:
         """Store `value`, which replaces the values that `context` covers.
 
         A forwarded write with a trace returns when its receipt is complete. This can be long after
-        its quorum was met.
+        its quorum was met. A write with a session is added to that, and returns the state.
 
         Raises:
             BadRequest: the key is not valid or has too many siblings, or the value is too large to
@@ -208,7 +221,10 @@ class Coordinator:
             trace,
         )
         kind: Kind = _kind_of(value) if value.deleted else "put"
-        return await self._counted(key, kind, put, self._writer.write)
+        if session is None:
+            return await self._counted(key, kind, put, self._writer.write)
+        write = partial(write_in_session, self._writer, self._view, session)
+        return await self._counted(key, kind, put, write)
 
     async def update(
         self,
@@ -220,6 +236,7 @@ class Coordinator:
         timeout_s: float,
         is_ordered: bool = False,
         trace: Trace | None = None,
+        session: Session | None = None,
     ) -> Applied:
         """Apply operations to a data type; `updates/updater.py` has the steps.
 
@@ -231,7 +248,11 @@ class Coordinator:
         self._view.require_level(2, "an update of a data type")
         deadline_s = self._clock_s() + timeout_s
         request = ClientUpdate(encode_key(key), update, read, write, deadline_s, is_ordered, trace)
-        return await self._counted(key, "put", request, self._updater.update)
+        applied = await self._counted(key, "put", request, self._updater.update)
+        if session is not None and applied.clock:
+            primaries = sure_primaries(self._view, request.key, write) if applied.acks else 0
+            session.wrote(request.key, decode_clock(applied.clock), primaries)
+        return applied
 
     async def _counted(
         self, key: Key, kind: Kind, put: _Write, write: Callable[[_Write], Awaitable[_Result]]
@@ -271,6 +292,7 @@ class Coordinator:
         timeout_s: float,
         trace: Trace | None = None,
         report: ReadReport | None = None,
+        session: Session | None = None,
     ) -> bool:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
 
@@ -294,7 +316,9 @@ class Coordinator:
                 if self._quota.allows(error):
                     self._report(notable(key, "delete", 0.0, error, None))
                 raise
-            state = await self.get(key, read, timeout_s=timeout_s, trace=trace, report=report)
+            state = await self.get(
+                key, read, timeout_s=timeout_s, trace=trace, report=report, session=session
+            )
             if not is_live(state):
                 return False
             context = state.context()
@@ -307,7 +331,14 @@ class Coordinator:
             tombstone = to_value(Version(seen, None), tombstone.modified_at_ms)
         remaining_s = max(deadline_s - self._clock_s(), 0.0)
         await self.put(
-            key, tombstone, context, write, conflicts, timeout_s=remaining_s, trace=trace
+            key,
+            tombstone,
+            context,
+            write,
+            conflicts,
+            timeout_s=remaining_s,
+            trace=trace,
+            session=session,
         )
         return existed
 

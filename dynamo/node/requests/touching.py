@@ -7,6 +7,7 @@ from typing import Final
 from dynamo.core.conflicts import visible_values
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Siblings
 from dynamo.core.touches import touch_until
 from dynamo.errors import NotReady
@@ -28,11 +29,9 @@ async def touch(
     *,
     timeout_s: float,
     trace: Trace | None = None,
-) -> tuple[bool, Siblings]:
-    """Let the values of a key expire at another instant; None: never.
-
-    Returns:
-        Whether the key had a value, and its state afterwards.
+    session: Session | None = None,
+) -> bool:
+    """Let the values of a key expire at another instant; None: never. False if it has none.
 
     Raises:
         NotReady: no primary that can be reached holds the key's newest value; definite.
@@ -43,10 +42,12 @@ async def touch(
     read, write = quorums
     pauses_s = list(PAUSES_S)
     while True:
-        state = await coordinator.get(key, read, timeout_s=deadline_s - clock_s(), trace=trace)
+        state = await coordinator.get(
+            key, read, timeout_s=deadline_s - clock_s(), trace=trace, session=session
+        )
         now_ms = cluster_ms()
         if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
-            return False, state
+            return False
         try:
             written = await coordinator.put(
                 key,
@@ -57,6 +58,7 @@ async def touch(
                 timeout_s=max(deadline_s - clock_s(), 0.0),
                 return_state=True,
                 trace=trace,
+                session=session,
             )
         except NotReady:
             if not pauses_s or clock_s() + pauses_s[0] >= deadline_s:
@@ -64,7 +66,7 @@ async def touch(
             await asyncio.sleep(pauses_s.pop(0))
         else:
             assert written.state is not None, "it was asked for"
-            return _has(written.state, conflicts, expires_at_ms), written.state
+            return _has(written.state, conflicts, expires_at_ms)
 
 
 def _has(state: Siblings, conflicts: Conflicts, expires_at_ms: int | None) -> bool:

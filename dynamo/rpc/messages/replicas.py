@@ -247,3 +247,26 @@ class ForwardUpdate(Request[UpdateDone]):
     quorum: Items[int]
     trace: bool
     epoch: int
+
+
+@reply(91)
+class ClocksHeld(Reply):
+    """The clocks of everything that a node holds of a key.
+
+    Attributes:
+        stands_in_for: for each clock, the node that the hint is for; "" for the own copy.
+        clocks: encoded.
+        may_lack: as in `Held`.
+    """
+
+    stands_in_for: Items[str]
+    clocks: Items[bytes]
+    may_lack: bool
+
+
+@request(31, fence=Fence.KEY, is_write=False, level=2)
+class FindCopies(Request[ClocksHeld]):
+    """Asks what the peer holds of an encoded key, as its own copy or as hints."""
+
+    key: bytes
+    epoch: int

@@ -228,9 +228,10 @@ class Client:
                 )
             value = Value(body=body, modified_at_ms=stamp_ms if is_conditional else api.wall_ms())
             context = seen.context if seen else None
-            return await objects.put(
+            stored = await objects.put(
                 key_of(key), value, context, terms.to_write, left_s, return_object=returns
             )
+            return stored.view
 
         work = self._world.ask(node, write)
         replaced = frozenset[str]()

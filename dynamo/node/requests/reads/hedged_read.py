@@ -166,6 +166,10 @@ class HedgedRead:
         """The number of primaries that have answered from a complete copy of the partition."""
         return len(self._answers) if self._of_all is None else self._of_all.primaries()
 
+    def is_unanimous(self) -> bool:
+        """Whether all nodes that have answered hold the same."""
+        return self._of_all is None or self._of_all.is_unanimous()
+
     def account(self) -> Account:
         """What the nodes have answered so far."""
         if self._of_all is not None:

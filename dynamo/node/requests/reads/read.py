@@ -305,6 +305,10 @@ class Read:
             for node in self._copies.clocks
         )
 
+    def is_unanimous(self) -> bool:
+        """Whether all nodes that have answered hold the same."""
+        return not self._copies.differ
+
     def account(self) -> Account:
         """What the nodes have answered so far."""
         slots = self._route.slots

@@ -1,0 +1,51 @@
+"""Draws the instant at which a value expires, from its request and its bucket."""
+
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.lifetimes import Lifetime
+from dynamo.errors import BadRequest
+from dynamo.node.node import Node
+
+WARNINGS_MAX = 20
+
+
+def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> int | None:
+    """The instant for a write that begins now; None if its value does not expire.
+
+    At level 1 the TTL of a bucket has no effect, as in the release that stored it.
+
+    Raises:
+        BadRequest: the request has a jitter, and there is no TTL.
+        LevelTooLow: the request has a TTL, and the cluster is at level 1.
+    """
+    ttl_s, jitter = properties.lifetime
+    if asked.ttl_s is not None:
+        ttl_s = asked.ttl_s
+    elif asked.ttl_jitter is None:
+        if not ttl_s or node.view.level < 2:
+            return None
+    elif not ttl_s:
+        raise BadRequest("ttl_jitter needs a ttl_s, in the request or as a property of the bucket")
+    if not ttl_s:
+        return None
+    node.view.require_level(2, "expiry")
+    lifetime = Lifetime(ttl_s, jitter if asked.ttl_jitter is None else asked.ttl_jitter)
+    return lifetime.expires_at_ms(node.cluster_ms(), node.rng.random())
+
+
+def dormant_ttls(node: Node) -> list[str]:
+    """A sentence for each type or bucket whose stored TTL will take effect with level 2."""
+    if node.view.level >= 2:
+        return []
+    said = [
+        f"values written after the upgrade will expire after {ttl_s:g} s in "
+        + (f"bucket {_shown(bucket)} of " if bucket else "")
+        + f"type {_shown(bucket_type)}: set its ttl_s to 0 first to keep them"
+        for (bucket_type, bucket), ttl_s in sorted(node.properties.ttls_s().items())
+    ]
+    if len(said) > WARNINGS_MAX:
+        said[WARNINGS_MAX - 1 :] = [f"and so in {len(said) - WARNINGS_MAX + 1} more buckets"]
+    return said
+
+
+def _shown(name: bytes) -> str:
+    return f"{name.decode('utf-8', 'backslashreplace')!r:.80}"

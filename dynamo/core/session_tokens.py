@@ -1,0 +1,145 @@
+"""Session tokens: what a client has read and written of its last keys.
+
+With loose quorums a read may miss the client's own write. A token names the dots that the client
+knows, so any node can tell whether an answer is too old: read-your-writes and monotonic reads
+(Terry et al., "Session Guarantees for Weakly Consistent Replicated Data", 1994). It promises
+nothing across keys. The client carries it, so neither nodes nor application servers keep anything.
+
+    token    base64url of: version (1 byte) | number of keys (1 byte) | marks, oldest first
+    mark     hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
+"""
+
+import base64
+import struct
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+from dynamo.core.codec import decode_context, encode_context
+from dynamo.core.siblings import Clock, Context, Heads, join_contexts
+from dynamo.errors import BadRequest, CodecError
+
+NEW: Final = "new"
+"""The token of a session that knows nothing yet."""
+
+KEYS_MAX: Final = 16
+
+BYTES_MAX: Final = 1500
+"""2,000 characters, which fit into a cookie. Above this the oldest keys are left out, but never the
+newest."""
+
+WHOLE_ACTORS_MAX: Final = 4
+"""Longer contexts are kept as `Heads`, so that 16 keys fit."""
+
+_VERSION = 1
+_HASH_BYTES = 8
+_MARK = struct.Struct(f">{_HASH_BYTES}sBH")
+
+
+class Mark(NamedTuple):
+    """What a session knows of one key.
+
+    Attributes:
+        context: the dots that it has read or written.
+        primaries: how many primaries surely have stored them.
+    """
+
+    context: Context
+    primaries: int
+
+    def join(self, other: "Mark") -> "Mark":
+        """The mark of a session that knows both."""
+        if self.context == other.context:
+            return max(self, other, key=lambda mark: mark.primaries)
+        both = join_contexts(self.context, other.context)
+        is_short = isinstance(self.context, Heads) or isinstance(other.context, Heads)
+        return Mark(Heads(both) if is_short else both, min(self.primaries, other.primaries))
+
+
+class Session:
+    """The marks of one client, which its requests bring up to date. Keys are encoded."""
+
+    def __init__(self) -> None:
+        self._marks: dict[bytes, Mark] = {}
+
+    def mark(self, key: bytes) -> Mark | None:
+        """What the session knows of a key."""
+        return self._marks.get(_hash(key))
+
+    def covering(self, key: bytes, context: Context) -> Context:
+        """A context that also covers what the session knows of a key."""
+        mark = self.mark(key)
+        return context if mark is None else mark.join(Mark(context, 0)).context
+
+    def read(self, key: bytes, clock: Clock, primaries: int) -> None:
+        """The client is shown a state that has everything of its mark that still exists."""
+        before = self._marks.pop(_hash(key), None)
+        if clock.entries:
+            mark = _mark_of(clock, primaries)
+            if before is not None and before.context == mark.context:
+                mark = mark.join(before)
+            self._marks[_hash(key)] = mark
+
+    def wrote(self, key: bytes, clock: Clock, primaries: int) -> None:
+        """A write of the client has left its coordinator with a state of this clock."""
+        before = self._marks.pop(_hash(key), None)
+        mark = _mark_of(clock, primaries)
+        if before is not None and not clock.has_seen(before.context):
+            mark = mark.join(before)
+        self._marks[_hash(key)] = mark
+
+    def token(self) -> str:
+        """The session as text for the client."""
+        marks: list[bytes] = []
+        size_bytes = 2
+        for name, (context, primaries) in reversed(self._marks.items()):
+            encoded = encode_context(context)
+            size_bytes += _MARK.size + len(encoded)
+            if len(marks) == KEYS_MAX or (marks and size_bytes > BYTES_MAX):
+                break
+            marks.append(_MARK.pack(name, primaries, len(encoded)) + encoded)
+        whole = bytes([_VERSION, len(marks)]) + b"".join(reversed(marks))
+        return base64.urlsafe_b64encode(whole).rstrip(b"=").decode()
+
+    @classmethod
+    def of(cls, tokens: str) -> "Session":
+        """The session of a token, or of several that are separated by commas.
+
+        Raises:
+            BadRequest: one is no token.
+        """
+        session = cls()
+        for token in map(str.strip, tokens.split(",")):
+            try:
+                marks = [] if token == NEW else _marks_in(token)
+            except (CodecError, ValueError, struct.error) as error:
+                raise BadRequest(
+                    f"not a session token of this store: send the last one unchanged, or '{NEW}'"
+                ) from error
+            for name, mark in marks:
+                before = session._marks.pop(name, None)
+                session._marks[name] = mark if before is None else mark.join(before)
+        return session
+
+
+def _hash(key: bytes) -> bytes:
+    return blake2b(key, digest_size=_HASH_BYTES).digest()
+
+
+def _mark_of(clock: Clock, primaries: int) -> Mark:
+    entries = clock.entries.items()
+    if len(entries) <= WHOLE_ACTORS_MAX:
+        return Mark({actor: seen for actor, (seen, _) in entries}, primaries)
+    return Mark(Heads({actor: seen for actor, (seen, gone) in entries if seen > gone}), primaries)
+
+
+def _marks_in(token: str) -> list[tuple[bytes, Mark]]:
+    data = base64.b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True)
+    version, count = data[:2]
+    marks, at = [], 2
+    for _ in range(count):
+        name, primaries, size_bytes = _MARK.unpack_from(data, at)
+        at += _MARK.size + size_bytes
+        marks.append((name, Mark(decode_context(data[at - size_bytes : at]), primaries)))
+    if version != _VERSION or at != len(data):
+        raise CodecError("a token of another version or length")
+    return marks

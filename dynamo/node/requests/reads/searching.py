@@ -1,0 +1,158 @@
+"""Searches the cluster for what a session knows of a key, if its read did not find that.
+
+The primaries are asked first, then all nodes, for the clocks of their copies and hints. Those with
+something new are fetched. The search ends when the merge has seen the session's dots.
+
+A key that was collected never shows its dots again. So the search also ends when they cannot be
+anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of those.
+Otherwise all nodes must have answered, and twice, since a hint may have gone from one that was
+asked late to one that was asked early.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.figures import Count, Figure
+from dynamo.core.ids import NodeId
+from dynamo.core.session_tokens import Mark, Session
+from dynamo.core.siblings import Siblings
+from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.replica.replica import Replica
+from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
+
+SEARCH_S_MAX: Final = 2.0
+"""Long enough for a lost connection to come back, and short enough for a user who waits."""
+
+PAUSE_S: Final = 0.1
+
+
+class Searching(Part):
+    """Searches for the writes of sessions, and answers the searches of other nodes."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        send: Send,
+        replica: Replica,
+        hint_targets: Callable[[], Collection[NodeId]],
+        *,
+        replica_timeout_s: float,
+    ) -> None:
+        self._view = view
+        self._send = send
+        self._replica = replica
+        self._hint_targets = hint_targets
+        self._replica_timeout_s = replica_timeout_s
+        self._clock_s = asyncio.get_running_loop().time
+        self._searches = self._failed = 0
+
+    def handlers(self) -> Handlers:
+        return {FindCopies: answered_by(self._clocks)}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Count("session_searches", "reads that were behind their token", lambda: self._searches),
+            Count("session_searches_failed", "those that stayed behind", lambda: self._failed),
+        ]
+
+    def _clocks(self, request: FindCopies) -> ClocksHeld:
+        found = ClocksHeld([], [], may_lack=False)
+        for target in ("", *sorted(self._hint_targets())):
+            held = self._replica.get(ReplicaGet(request.key, target, version_only=True))
+            found.may_lack |= held.may_lack
+            if held.data != MISSING:
+                found.stands_in_for.append(target)
+                found.clocks.append(held.data)
+        return found
+
+    async def complete(
+        self, key: bytes, session: Session, state: Siblings, holders: int, until_s: float
+    ) -> Siblings:
+        """Add to the result of a read what its session knows, and note it in the session.
+
+        Args:
+            key: encoded.
+            session: of the client.
+            state: what the read has found.
+            holders: how many primaries surely hold all of that.
+            until_s: the deadline of the read.
+
+        Raises:
+            DeadlineExceeded: nodes that may have the missing writes do not answer; definite.
+        """
+        mark = session.mark(key)
+        if mark is not None and not state.clock().has_seen(mark.context):
+            state, holders = await self._search(key, mark, state, until_s), 0
+        session.read(key, state.clock(), holders)
+        return state
+
+    async def _search(self, key: bytes, mark: Mark, known: Siblings, until_s: float) -> Siblings:
+        self._searches += 1
+        until_s = min(until_s, self._clock_s() + SEARCH_S_MAX)
+        search = _Search(self._send, key, mark, known)
+        view, all_answered, silent = self._view, False, set[NodeId]()
+        while (left_s := until_s - self._clock_s()) > 0:
+            # Half of the time at most, so that one slow primary leaves time for the other nodes.
+            timeout_s, epoch = min(left_s / 2, self._replica_timeout_s), view.ring.epoch
+            primaries = set(view.primaries(key))
+            is_moving = view.ring.is_moving(view.ring.partition_of(key))
+            answered = await search.ask(primaries & view.reachable, epoch, timeout_s)
+            is_covered = not is_moving and len(primaries - answered) < mark.primaries
+            if search.has_all() or (answered and is_covered):
+                return search.known
+            members = {view.me, *view.peers()}
+            others = (members - primaries) & view.reachable
+            silent = members - answered - await search.ask(others, epoch, timeout_s)
+            if search.has_all() or (all_answered and not silent):
+                return search.known
+            all_answered = not silent
+            if silent:
+                await asyncio.sleep(min(PAUSE_S, max(until_s - self._clock_s(), 0.0)))
+        self._failed += 1
+        raise DeadlineExceeded(
+            "the nodes that answer lack what this session has read or written"
+            f" (no answer from {', '.join(sorted(silent)) or 'some'}): try again, or read without"
+            " the token to accept an older value",
+            definite=True,
+        )
+
+
+class _Search:
+    """One search, and the merge of what it has found."""
+
+    def __init__(self, send: Send, key: bytes, mark: Mark, known: Siblings) -> None:
+        self.known = known
+        self._send = send
+        self._key = key
+        self._mark = mark
+
+    def has_all(self) -> bool:
+        return self.known.clock().has_seen(self._mark.context)
+
+    async def ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
+        """Merge what some nodes hold. Returns those that surely have shown everything."""
+        requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
+        complete = set()
+        for node, reply in (await call_all(self._send, requests, timeout_s)).items():
+            if isinstance(reply, ClocksHeld) and await self._fetch(node, reply, timeout_s):
+                complete.add(node)
+        return complete
+
+    async def _fetch(self, node: NodeId, held: ClocksHeld, timeout_s: float) -> bool:
+        try:
+            for target, clock in zip(held.stands_in_for, held.clocks, strict=False):
+                if self.has_all() or self.known.clock().covers(held_clock(clock)):
+                    continue
+                request = ReplicaGet(self._key, target, version_only=False)
+                state = (await call(self._send, node, request, timeout_s)).data
+                if state == MISSING:  # it has moved on meanwhile
+                    return False
+                self.known = self.known.merge(decode_siblings(state))
+        except DynamoError:
+            return False
+        return not held.may_lack

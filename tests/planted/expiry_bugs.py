@@ -1,0 +1,86 @@
+"""Rules for expiry that look right. They are planted as the bugs of `bugs.py` are."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from dynamo.api import views
+from dynamo.core import conflicts, touches
+from dynamo.core.codec import decode_value, encode_value
+from dynamo.core.expiry import NEVER_MS, death_ms, expired_dots
+from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.expired import Expired
+from dynamo.storage.tombstones import TombstoneStore
+from tests.planted.replacing import replaced
+
+
+@contextmanager
+def drops_by_time() -> Iterator[None]:
+    """A replica drops an expired state by its own clock."""
+
+    async def look(it):
+        async for _, expired in it._paced(list(it._store.partitions())):
+            for one in expired:
+                it._objects.forget(one.key, it._objects.newest(one.key), lambda error: None)
+
+    with replaced(Expired, "look", lambda _: look):
+        yield
+
+
+@contextmanager
+def forgets_at_once() -> Iterator[None]:
+    """Replicas that agree on an expired state do not wait for what is still on its way."""
+
+    def wrong(right):
+        def changed(it, key, before, after):
+            if after is None or not death_ms(after):
+                right(it, key, before, after)
+
+        return changed
+
+    with replaced(TombstoneStore, "changed", wrong):
+        yield
+
+
+@contextmanager
+def believes_the_collector() -> Iterator[None]:
+    """Only the node that collects judges whether a state has expired."""
+
+    def wrong(right):
+        def init(it, *args, **options):
+            right(it, *args, **options)
+            it._cluster_ms = lambda: NEVER_MS
+
+        return init
+
+    with replaced(TombstoneAnswers, "__init__", wrong):
+        yield
+
+
+@contextmanager
+def expires_then_chooses() -> Iterator[None]:
+    """Expired siblings are left out before the newest is chosen."""
+
+    def wrong(right):
+        def view_of(state, policy, cluster_ms, **options):
+            return right(
+                state.supersede(expired_dots(state, cluster_ms)), policy, cluster_ms, **options
+            )
+
+        return view_of
+
+    with replaced(views, "view_of", wrong):
+        yield
+
+
+@contextmanager
+def touch_is_a_write() -> Iterator[None]:
+    """A touch writes a copy of the value, with a new dot."""
+
+    def touch(state, actor, floor, asked, _read, policy, now_ms):
+        values = [one for _, one in conflicts.visible_values(state, policy) if one.is_alive(now_ms)]
+        copy = replace(values[0], expires_at_ms=decode_value(asked).expires_at_ms)
+        return state.write(actor, encode_value(copy), state.seen(), floor)
+
+    with replaced(touches, "state_after_touch", lambda _: touch):
+        yield
