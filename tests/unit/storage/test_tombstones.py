@@ -115,7 +115,7 @@ async def test_a_place_is_told_whenever_no_value_is_left_there(name):
     await listed.forget(name, state(B, b"2"))
     assert listed.gone == [place] * 2
     await listed.merge(name, state(B, b"3"))
-    listed.disk.corrupt(Table.OBJECTS, place, random.Random(random.random()))
+    listed.disk.corrupt(Table.OBJECTS, place, random.Random(1))
     assert listed.store.get(name) is None
     assert listed.gone == [place] * 3
 
