@@ -61,7 +61,7 @@ EXPERIMENTS_OF = {
 
 
 def command_of(block: str) -> str:
-    return re.findall(r"python -m chaos (\w+)", block)[-1]
+    return re.findall(r" chaos (\w+)", block)[-1]
 
 
 @pytest.mark.parametrize(
