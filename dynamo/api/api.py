@@ -4,9 +4,9 @@ A rule that is here holds at every door, and the simulation reaches it without o
 """
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
+from dynamo.api.admin import Admin
 from dynamo.api.admission import BEAT_S, Admission
 from dynamo.api.buckets import Buckets
 from dynamo.api.cluster import Cluster
@@ -25,21 +25,22 @@ class Api:
         objects: reads and writes.
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
+        admin: reports for operators.
         admission: how many requests may be in flight, at all doors together.
         memory_bytes_max: for the values that arrive, and as much for large answers.
         large_answers: the answers that clients have not read yet.
         config: the node's settings.
         random_bits: its source of randomness.
-        on_beat: called several times a second with the loop's time.
     """
 
     def __init__(self, node: Node) -> None:
-        self.node = node
+        self._node = node
         self.config = config = node.config
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
         self.objects = Objects(node, self.buckets)
         self.cluster = Cluster(node)
+        self.admin = Admin(node, self.buckets)
         self.admission = Admission(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
@@ -47,22 +48,21 @@ class Api:
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
-        self.on_beat: list[Callable[[float], None]] = []
         self._beat: asyncio.TimerHandle | None = None
 
     @property
     def serving(self) -> bool:
         """Whether the node accepts requests for data."""
-        return self.node.serving
+        return self._node.serving
 
     @property
     def epoch(self) -> int:
         """The epoch of the node's placement."""
-        return self.node.view.ring.epoch
+        return self._node.view.ring.epoch
 
     def wall_ms(self) -> int:
         """The node's wall clock."""
-        return self.node.wall_ms()
+        return self._node.wall_ms()
 
     def start(self) -> None:
         """Begin to measure how late the event loop runs, which admission goes by."""
@@ -78,5 +78,4 @@ class Api:
         now_s = asyncio.get_running_loop().time()
         self.start()
         self.admission.beat(now_s - since_s)
-        for beaten in self.on_beat:
-            beaten(now_s)
+        self._node.statistics.last_minute.look(now_s)

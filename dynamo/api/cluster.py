@@ -10,11 +10,13 @@ class Cluster:
 
     Attributes:
         plans: previews, begins and gives up changes of the members.
+        removal: removes a node without a plan.
     """
 
     def __init__(self, node: Node) -> None:
         self.plans = node.plans
         self._node = node
+        self.removal = node.removal
         self._view = node.view
         self._upgrade = node.upgrade
 

@@ -9,9 +9,7 @@ from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
 from dynamo.http.openapi.schemas import (
-    admin,
     bucket_types,
-    cluster,
     lists,
     objects,
     properties,
@@ -41,9 +39,6 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **lists.SCHEMAS,
     **properties.SCHEMAS,
     **server.SCHEMAS,
-    **admin.SCHEMAS,
-    **reports.SCHEMAS,
-    **cluster.SCHEMAS,
     **bucket_types.SCHEMAS,
 }
 
@@ -63,7 +58,7 @@ def document(version: str) -> Json:
         "tags": [{"name": name, "description": said} for name, said in TAGS.items()],
         "paths": _paths(),
         "components": {
-            "schemas": _SCHEMAS,
+            "schemas": {**_SCHEMAS, **reports.schemas()},
             "parameters": PARAMETERS,
             "headers": HEADERS,
             "responses": RESPONSES,

@@ -43,8 +43,10 @@ from dynamo.node.peers.links import Links
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
-from dynamo.node.reports.local import Operations
+from dynamo.node.reports.own import OwnReports
+from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
+from dynamo.node.reports.statistics import Statistics
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.reads.searching import Searching
@@ -80,8 +82,9 @@ class Assembly(ABC):
         listing: lists keys and buckets.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
-        operations: reports about this node, for operators.
-        reports: those about the whole cluster.
+        figures: what the parts count and measure, and the doors.
+        statistics: takes the figures of the doors, and reports all.
+        reports: about this node and about the cluster, for operators.
         removal: removes other nodes.
         upgrade: raises the level of the cluster.
         plans: changes the members.
@@ -187,8 +190,11 @@ class Assembly(ABC):
             self.bucket_types,
             *self.maintenance.parts,
         ]
-        self.operations = self._make_operations()
-        self.reports = self._make_reports()
+        recorder = Recorder(self.stats, self._loop.time, wall_ms)
+        self.statistics = Statistics(self.view, self.links, self.stats, recorder, config.data_dir)
+        self.statistics.add([*self.stats.figures, *(f for p in self._parts for f in p.figures())])
+        self.figures = self.statistics.figures
+        self.reports = self._make_reports(recorder)
         self._parts.append(self.reports)
         self.dispatch.serve(self._parts)
 
@@ -414,31 +420,28 @@ class Assembly(ABC):
             type_defaults=self.cluster.type_defaults,
         )
 
-    def _make_operations(self) -> Operations:
-        figures = [figure for part in self._parts for figure in part.figures()]
-        return Operations(
+    def _make_reports(self, recorder: Recorder) -> Reports:
+        own = OwnReports(
             self.view,
             self.links,
             self.stores,
             self.maintenance,
-            self.stats,
-            [*self.stats.figures, *figures],
+            recorder,
             self._loop.time,
             self.wall_ms,
+            is_serving=lambda: self.serving,
         )
-
-    def _make_reports(self) -> Reports:
         return Reports(
             self.view,
-            self.links,
-            self.stores,
-            self.operations,
+            self.links.heartbeats,
+            own,
+            recorder,
             self.coordinator,
-            self.stats,
             self._send,
             self._loop.time,
             self.wall_ms,
             cluster_name=self.cluster.name,
-            size=lambda: self._engine.size,
+            statistics=self.statistics.read,
+            programs=self.upgrade.programs,
             move_status=self.plans.status,
         )

@@ -113,6 +113,17 @@ class Stores(Part):
                 "nodes left to compare with after the disk was lost",
                 lambda: self.refill.nodes_left,
             ),
+            Gauge("store_bytes", "size of the data in the store", lambda: engine.size.held_bytes),
+            Gauge(
+                "store_free_bytes",
+                "how much more data fits, within the disk and map_bytes_max",
+                lambda: max(engine.size.room_bytes, 0),
+            ),
+            Gauge(
+                "store_unused_bytes",
+                "space in the store's file that `dynamo compact` would give back",
+                lambda: engine.size.unused_bytes,
+            ),
             Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
             Count("records_mended", "damaged records that were replaced", lambda: objects.mended),
             Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),

@@ -9,9 +9,9 @@ import pytest
 
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
-from dynamo.core.divergence import DivergenceReport
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.divergence import Divergence
 from dynamo.core.siblings import EMPTY, Context
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -83,7 +83,7 @@ def moved(world: World) -> int:
 
 
 def mended(world: World, name: str) -> object:
-    return world.node(name).operations.read_stats()["records_mended_total"]
+    return world.node(name).statistics.read()["records_mended_total"]
 
 
 async def compared(world: World) -> None:
@@ -115,7 +115,7 @@ async def scrub(world: World, name: str) -> None:
     await world.call(name, everything)
 
 
-async def report(world: World, at: str = "n1", keys_max: int = 100) -> DivergenceReport:
+async def report(world: World, at: str = "n1", keys_max: int = 100) -> Divergence:
     return await world.call(
         at, lambda node: node.divergence.report(keys_max=keys_max, timeout_s=30)
     )
@@ -173,7 +173,7 @@ def test_writes_on_both_sides_of_a_cut_end_as_siblings_on_both(seed: int) -> Non
         world.network.heal_all()
         await healed(world, names)
         for key in names:
-            state = world.node("n3").operations.local(encode_key(key))[0]
+            state = world.node("n3").stores.of(encode_key(key))[0]
             assert state is not None
             assert seen_in(decode_siblings(state)).values == {"x", "here", "there"}
 
@@ -308,7 +308,7 @@ def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> N
         wanted = {"x", *(f"y{number}" for number in range(rounds))}
         for key in names:
             held_by = primaries(world.node("n1"), key)
-            state = world.node(held_by[0]).operations.local(encode_key(key))[0]
+            state = world.node(held_by[0]).stores.of(encode_key(key))[0]
             assert state is not None
             assert seen_in(decode_siblings(state)).values == wanted
 
@@ -478,7 +478,7 @@ def test_divergence_names_the_keys_that_differ_and_who_holds_what(seed: int) -> 
         await world.start_all()
         await asyncio.sleep(1)
         found = await report(world, "n3")
-        assert sorted(key.key.key for key in found.keys) == [f"k{i}".encode() for i in range(5)]
+        assert sorted(key.key for key in found.keys) == [f"k{i}" for i in range(5)]
         partitions = {key.partition for key in found.keys}
         assert {p.partition for p in found.partitions if not p.equal} == partitions
         for key in found.keys:

@@ -160,7 +160,7 @@ def test_a_new_node_of_a_detached_copy_does_not_join_the_original(down: str | No
             await asyncio.sleep(30)
             assert "n3" not in world.node(newcomer).links.peers.connected
         assert {host for host, _ in known(world, "n3").values()} == set(NAMES)
-        assert not any(member["duplicate"] for member in world.node("n3").operations.members())
+        assert not world.node("n3").reports.own.duplicates()
 
     in_world(1, THREE, scenario)
 

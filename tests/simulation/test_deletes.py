@@ -59,7 +59,7 @@ def rows(world: World, *tables: Table) -> int:
 
 def reasons(world: World) -> set[str]:
     """What the owners of tombstones say that these wait for."""
-    reports = [node.operations.tombstones() for node in world.running()]
+    reports = [node.maintenance.tombstones.report() for node in world.running()]
     return {wait.reason for report in reports for wait in report.waits}
 
 
@@ -212,7 +212,7 @@ def test_at_a_steady_rate_of_deletes_tombstones_stay_level_however_slow_requests
 
     async def scenario(world: World) -> None:
         await world.start_all()
-        settling_s = world.node("n1").operations.tombstones().settling_s_max
+        settling_s = world.node("n1").maintenance.tombstones.report().settling_s_max
         held: list[int] = []
         for second in range(lasts_s):
             keys = [key_of(f"{second}.{number}") for number in range(deletes_per_s)]

@@ -21,8 +21,7 @@ def rpc(name: str) -> str:
 
 def seen_twice(world: World, at: str) -> dict[object, object]:
     """The nodes of which a second process runs, as the node on the machine `at` sees it."""
-    members = world.node(at).operations.members()
-    return {member["node"]: member["duplicate"] for member in members if member["duplicate"]}
+    return dict(world.node(at).reports.own.duplicates())
 
 
 def incarnation(world: World, at: str, node: str) -> int:

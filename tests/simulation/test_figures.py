@@ -14,7 +14,6 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 from dynamo.http.resources.metrics import Metrics
-from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
 from tests.simulation.support.scenario import in_world
@@ -104,14 +103,14 @@ async def _write(node: Node) -> None:
 def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        operations = world.node("n1").operations
-        names = [figure.name for figure in operations.figures]
+        node = world.node("n1")
+        names = [figure.name for figure in node.figures]
         assert len(set(names)) == len(names)
-        shown = named(operations.figures)
-        histograms = sum(isinstance(figure, Histogram) for figure in operations.figures)
+        shown = named(node.figures)
+        histograms = sum(isinstance(figure, Histogram) for figure in node.figures)
         assert len(shown) == len(names) + 4 * histograms
-        assert shown.items() <= operations.read_stats().items()
-        text = Metrics(operations.figures, "n1").exposition("").body.decode()
+        assert shown.items() <= node.statistics.read().items()
+        text = Metrics(node.figures, "n1", health=None).exposition("").body.decode()
         families = [family.name for family in text_string_to_metric_families(text)]
         assert len(set(families)) == len(families)
         assert {f"dynamo_{name}" for name in names} <= set(families)
@@ -120,7 +119,8 @@ def test_every_figure_can_be_read_and_shares_its_names_with_no_other() -> None:
 
 
 def _stats(node: Node) -> dict[str, object]:
-    return ServerInfo(Api(node), HttpServer(Api(node)).figures, bytes).everything()
+    HttpServer(Api(node))  # adds its figures
+    return node.statistics.read()
 
 
 @pytest.mark.parametrize("name", DASHBOARDS + DISTRIBUTIONS)
@@ -208,10 +208,10 @@ def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         nodes = list(world.running())
-        before = [named(node.operations.figures) for node in nodes]
+        before = [named(node.figures) for node in nodes]
         await _write(nodes[0])
         for node, then in zip(nodes, before, strict=True):
-            now = named(node.operations.figures)
+            now = named(node.figures)
             assert now["commits_total"] > then["commits_total"]
             assert now["commit_writes_total"] > then["commit_writes_total"]
             assert now["commit_bytes_total"] >= then["commit_bytes_total"] + len(b"value")
@@ -227,9 +227,9 @@ def test_a_read_shows_in_the_figures_of_the_node_that_was_asked() -> None:
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
         await node.coordinator.get(KEY, quorum, timeout_s=5)
-        now = named(node.operations.figures)
+        now = named(node.figures)
         assert now["node_gets_total"] == 1
-        assert node.operations.read_stats()["node_gets"] == 1
+        assert node.statistics.read()["node_gets"] == 1
         assert now["node_get_fsm_time_100"] > 0
 
     in_world(1, Options(nodes=3), scenario)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.codec import decode_siblings
@@ -208,7 +209,7 @@ def test_a_move_goes_on_after_all_nodes_lost_power(stage):
 
 def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
     def copied(world):
-        return world.node("n4").operations.read_stats()["move_keys_copied_total"]
+        return world.node("n4").statistics.read()["move_keys_copied_total"]
 
     async def scenario(world):
         await filled(world, [key_of(f"k{number}") for number in range(400)])
@@ -468,8 +469,8 @@ def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
     async def scenario(world):
         await world.start_all()
         await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
-        members = world.node("n1").operations.members()
-        assert [(one["zone"], one["weight"]) for one in members] == [("", 1), ("b", 2), ("", 1)]
+        members = Api(world.node("n1")).admin.members().members
+        assert [(one.zone, one.weight) for one in members] == [("", 1), ("b", 2), ("", 1)]
 
     in_world(1, Options(nodes=3), scenario)
 

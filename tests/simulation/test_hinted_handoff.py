@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.codec import decode_siblings, only_tombstones
 from dynamo.core.figures import named
@@ -73,16 +74,16 @@ async def without(world: World, name: str, keys: Sequence[Key] = KEYS) -> None:
 def hints_for(world: World, target: str) -> int:
     """How many hints the running nodes hold for a node."""
     return sum(
-        row["hints"] if isinstance(row["hints"], int) else 0
+        row.hints
         for node in world.running()
-        for row in node.operations.hints()
-        if row["for"] == target
+        for row in node.reports.own.hints().hints
+        if row.target == target
     )
 
 
 def hints_at(world: World, name: str) -> float:
     """How many hints a node holds."""
-    return named(world.node(name).operations.figures)["hints_held"]
+    return named(world.node(name).figures)["hints_held"]
 
 
 def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
@@ -100,12 +101,12 @@ def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
 
 def hints_bytes(world: World) -> list[float]:
     """How many bytes of hints each running node holds."""
-    return [named(node.operations.figures)["hints_bytes"] for node in world.running()]
+    return [named(node.figures)["hints_bytes"] for node in world.running()]
 
 
 def total(world: World, name: str) -> float:
     """A figure of all running nodes together."""
-    return sum(named(node.operations.figures)[name] for node in world.running())
+    return sum(named(node.figures)[name] for node in world.running())
 
 
 async def all_arrived(world: World, keys: Sequence[Key] = KEYS) -> None:
@@ -135,7 +136,7 @@ def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> Non
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
-        holding = [node.view.me for node in world.running() if node.operations.hints()]
+        holding = [node.view.me for node in world.running() if node.reports.own.hints().hints]
         for name in holding:
             world.crash(name)
         await world.start("n5")
@@ -170,7 +171,7 @@ def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() ->
         await world.start_all()
         many = [key_of(f"m{number}") for number in range(800)]  # more than go out at once
         await without(world, "n5", many)
-        [holder, *_] = [node.view.me for node in world.running() if node.operations.hints()]
+        [holder, *_] = [node.view.me for node in world.running() if node.reports.own.hints().hints]
         before = hints_at(world, holder)
         await world.start("n5")
         await until(lambda: hints_at(world, holder) < before, within_s=30, every_s=0.001)
@@ -513,16 +514,16 @@ def test_who_waits_for_hints_is_told_when_all_held_at_that_moment_are_gone() -> 
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n3")
-        told = await world.call("n1", lambda node: node.operations.wait_for_hints(1.0))
-        assert told["held"] == told["waited_for"] == hints_at(world, "n1") > 0
-        assert told["for"] == {"n3": told["held"]}
+        told = await world.call("n1", lambda node: Api(node).admin.wait_for_hints(1.0))
+        assert told.held == told.waited_for == hints_at(world, "n1") > 0
+        assert told.targets == {"n3": told.held}
         waiting = asyncio.ensure_future(
-            world.call("n1", lambda node: node.operations.wait_for_hints(60.0))
+            world.call("n1", lambda node: Api(node).admin.wait_for_hints(60.0))
         )
         await asyncio.sleep(1)
         assert not waiting.done()
         await world.start("n3")
-        assert (await waiting)["held"] == 0
+        assert (await waiting).held == 0
         assert hints_at(world, "n1") == 0
         assert not [text for text in lacking(world) if hints_for(world, "n3") == 0]
 

@@ -100,7 +100,7 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
 
         with pytest.raises(NotReady, match="n3 was removed"):
             await world.call(N1, write)
-        assert removed.operations.local(key) == (None, {})
+        assert removed.stores.of(key) == (None, {})
 
     in_world(1, FOUR, scenario)
 
@@ -122,7 +122,7 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
 
         with pytest.raises(NotReady, match="n3 was removed"):
             await world.call(N3, write)
-        assert there.operations.local(key) == (None, {})
+        assert there.stores.of(key) == (None, {})
 
     in_world(1, FOUR, scenario)
 

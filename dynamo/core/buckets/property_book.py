@@ -117,6 +117,11 @@ class PropertyBook:
         """Like `of`, but also for inactive types, which may be active on other nodes already."""
         return self.of(bucket) or self._waiting.get(bucket.bucket_type)
 
+    def in_use(self) -> dict[Bucket, Properties]:
+        """The properties of the active types, and of the buckets that have some of their own."""
+        types = {Bucket(name, b""): properties for name, properties in self._types.items()}
+        return types | {Bucket(*name): properties for name, properties in self._buckets.items()}
+
     # -- types -----------------------------------------------------------------------------------
 
     def n_vals(self) -> NVals:

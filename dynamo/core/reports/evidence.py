@@ -25,7 +25,7 @@ class Finding(Struct, frozen=True):
         meaning: what it means, in a few words.
         sentence: what is the case.
         can_wait: whether it can wait, and why.
-        presses: a warning that cannot wait until morning.
+        presses: a warning that should not wait.
     """
 
     tone: Tone
@@ -43,6 +43,7 @@ class Evidence:
         vitals: of the nodes that answered.
         away: members that none of these reaches.
         refilling: members that lost their disk; their replicas do not count.
+        full: members without free space.
         hints: how many wait for each node.
         live: for each `n_val`, the number of partitions by their number of live replicas.
         fewest: the lowest number of live replicas that a key may have.
@@ -58,6 +59,7 @@ class Evidence:
             and all(one.node in vitals.unreached for vitals in self.vitals.values())
         }
         self.refilling = self.where(lambda vitals: vitals.refills)
+        self.full = self.where(lambda vitals: vitals.is_full)
         self.hints = Counter[NodeId]()
         for vitals in self.vitals.values():
             self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})

@@ -10,7 +10,8 @@ from typing import Final
 from msgspec import Struct
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.vitals import Amount, Latencies, Whole
+from dynamo.core.reports.fields import Amount, Whole
+from dynamo.core.reports.vitals import Latencies
 
 STEP_MS: Final = 30_000
 STEPS: Final = 60

@@ -15,7 +15,7 @@ from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_co
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
-from dynamo.core.reports.vitals import Whole
+from dynamo.core.reports.fields import Whole
 from dynamo.core.siblings import EMPTY, Siblings
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024

@@ -9,11 +9,9 @@ from dynamo.core.reports.wording import listed, many, subject, them
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
 
-ROOM_BYTES_MIN: Final = 16 * 2**20
-"""A disk with less room counts as full."""
-
 STALLED_S: Final = 1.5
 SLOW_MS: Final = 250
+CLOCK_ERROR_S_MAX: Final = 1.0
 
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """The median of fewer requests says too little about a node."""
@@ -23,12 +21,13 @@ ALARMING_SHARE: Final = 0.05
 """Shares of requests that fail."""
 
 _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
-    "full": lambda vitals: vitals.room_bytes < ROOM_BYTES_MIN,
+    "full": lambda vitals: vitals.is_full,
     "cannot store": lambda vitals: vitals.recent.commits_failed,
     "stalled": lambda vitals: vitals.stalled_s >= STALLED_S,
     "nearly full": lambda vitals: vitals.held_bytes > 9 * vitals.room_bytes,
     "damaged": lambda vitals: vitals.recent.corrupted_records,
     "refilling": lambda vitals: vitals.refills,
+    "not serving": lambda vitals: not vitals.serves,
 }
 
 
@@ -40,11 +39,11 @@ def trouble(one: NodeHealth) -> str | None:
 
 def disks(seen: Evidence) -> Iterator[Finding]:
     """Disks that are full, refuse writes, stand still, or return damaged records."""
-    more_room = "Free some space, enlarge the disk, or add a node."
+    more_space = "Add a node, enlarge the disk, or delete keys."
     fewer = "No. New writes get fewer replicas, or fail."
-    if full := seen.where(_SIGNS["full"]):
-        said = f"{subject(full, 'has', 'have')} no room left for data."
-        yield Finding(Tone.BAD, "A disk is full", said, fewer, more_room)
+    if full := seen.full:
+        said = f"{subject(full, 'has', 'have')} no free space left."
+        yield Finding(Tone.BAD, "A disk is full", said, fewer, more_space)
     if failing := seen.where(_SIGNS["cannot store"]):
         writes = many(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
         yield Finding(
@@ -58,12 +57,12 @@ def disks(seen: Evidence) -> Iterator[Finding]:
         said = f"{subject(stalled, 'stores', 'store')} nothing, although writes wait."
         yield Finding(Tone.BAD, "A disk stands still", said, fewer, "Check the disk.")
     if filling := seen.where(_SIGNS["nearly full"]) - full:
-        said = f"{subject(filling, 'has', 'have')} used over 90 % of the room for data."
-        wait = "Not for long. A full disk refuses writes."
-        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_room, presses=True)
+        said = f"{subject(filling, 'has', 'have')} used over 90 % of the space for data."
+        wait = "No. A full disk refuses writes."
+        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space, presses=True)
     if damaged := seen.where(_SIGNS["damaged"]):
         said = f"{listed(damaged)} found damaged records {LATELY}."
-        wait = "Not for long. They are replaced from other replicas, but the disk may be failing."
+        wait = "No. They are replaced from other replicas, but the disk may be failing."
         yield Finding(
             Tone.WARN, "Records were damaged", said, wait, "Check the disk.", presses=True
         )
@@ -71,9 +70,25 @@ def disks(seen: Evidence) -> Iterator[Finding]:
         yield Finding(
             Tone.WARN,
             "Hints were refused",
-            f"{listed(crowded)} had no room for hints {LATELY}.",
-            "Not for long. Writes that need a stand-in may fail.",
+            f"{listed(crowded)} had no space for hints {LATELY}.",
+            "No. Writes that need a stand-in may fail.",
             "Start the nodes that are away, or raise `hints_bytes_max`.",
+            presses=True,
+        )
+
+
+def expired_keys(seen: Evidence) -> Iterator[Finding]:
+    """Expired keys that cannot be collected, before they fill a disk."""
+    if stuck := seen.where(
+        lambda vitals: vitals.expired.obstacle and 4 * vitals.expired.size_bytes > vitals.room_bytes
+    ):
+        expired = seen.vitals[min(stuck)].expired
+        yield Finding(
+            Tone.WARN,
+            "Expired keys fill a disk",
+            f"{min(stuck)} cannot collect {many(expired.keys, 'expired key')}: {expired.obstacle}.",
+            f"No. On {listed(stuck)} they take over a quarter as much space as is free.",
+            "Start the nodes that are away, or remove those that will not return.",
             presses=True,
         )
 
@@ -102,7 +117,7 @@ def links(seen: Evidence) -> Iterator[Finding]:
             Tone.WARN,
             "The network is partly broken",
             f"{worst} cannot reach {listed(cut[worst])}{end}",
-            "For a while. Stand-ins take the writes, but reads may miss them meanwhile.",
+            "At a cost. Some writes miss replicas, and reads may miss these writes.",
             "Check the network between these nodes.",
         )
 
@@ -114,7 +129,7 @@ def slow_nodes(seen: Evidence) -> Iterator[Finding]:
             Tone.WARN,
             "Answers are slow",
             f"{subject(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
-            f"For a while. Requests that need {them(slow)} take longer.",
+            f"At a cost. Requests that need {them(slow)} take longer.",
             f"Check processor, disk and network of {listed(slow)}.",
         )
 
@@ -137,8 +152,33 @@ def silent_nodes(seen: Evidence) -> Iterator[Finding]:
             Tone.WARN,
             "Not all is known",
             f"{listed(silent)} can be reached, but gave no report.",
-            "For a moment, yes.",
+            "That is not known.",
             f"If this lasts, read the log of {listed(silent)}.",
+        )
+
+
+def idle_nodes(seen: Evidence) -> Iterator[Finding]:
+    """Nodes that answer their peers, but no clients."""
+    if idle := seen.where(_SIGNS["not serving"]):
+        yield Finding(
+            Tone.WARN,
+            "Not all nodes serve",
+            f"{subject(idle, 'is', 'are')} starting or stopping.",
+            "Yes, if clients can use other nodes.",
+            f"If this lasts, read the log of {listed(idle)}.",
+        )
+
+
+def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
+    """Wall clocks that differ from that of the majority."""
+    if wrong := seen.where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
+        error_s = max(seen.vitals[node].clock_error_s for node in wrong)
+        yield Finding(
+            Tone.WARN,
+            "A clock is wrong",
+            f"The clock of {listed(wrong)} is off by up to {error_s:,.1f} s.",
+            "At a cost. Where the last write wins, an earlier one may win instead.",
+            f"Check the time service (NTP) of {listed(wrong)}.",
         )
 
 

@@ -1,17 +1,22 @@
-"""Reports about all partitions: who serves them, who stands in, and whether replicas are equal."""
+"""Reports about all partitions: who serves them, and who stands in."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
+from typing import Final
 
 from msgspec import Struct
 
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.cluster.replica_counts import NVals, Overrides, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Ring
-from dynamo.core.divergence import DivergenceReport
-from dynamo.core.ids import NodeId
-from dynamo.core.reports.vitals import ReplicaSets, State
+from dynamo.core.ids import Bucket, NodeId
+from dynamo.core.reports.vitals import Quorums, ReplicaSets, State
+from dynamo.errors import BadRequest
+
+_NAME_CHARS_MAX: Final = 60
 
 
 class Partitions(Struct, frozen=True, kw_only=True):
@@ -26,20 +31,6 @@ class Partitions(Struct, frozen=True, kw_only=True):
     n_val: int
     replicas: Sequence[Sequence[NodeId]]
     stand_ins: Sequence[Mapping[NodeId, NodeId]]
-
-
-class Comparison(Struct, frozen=True, kw_only=True):
-    """How many partitions have equal replicas.
-
-    Attributes:
-        at_ms: when they were compared.
-        incomplete: partitions without a difference, of which not all replicas were compared.
-    """
-
-    at_ms: int
-    equal: int
-    incomplete: int
-    different: int
 
 
 def state_of(ring: Ring, node: NodeId) -> State:
@@ -70,6 +61,17 @@ def fewest_placed(ring: Ring, n_vals: NVals, overrides: Overrides) -> dict[int, 
     return fewest
 
 
+def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, list[str]]:
+    """The quorums of bucket types and buckets, each with the names of those that have them."""
+    found: dict[Quorums, list[str]] = {}
+    for (bucket_type, bucket), one in properties.items():
+        path = (bucket_type + b"/" + bucket if bucket else bucket_type).decode(errors="replace")
+        name = f"{'bucket' if bucket else 'bucket type'} {path[:_NAME_CHARS_MAX]!r}"
+        with suppress(BadRequest):  # above n_val: such requests are refused however many nodes run
+            found.setdefault(Quorums(one.read_quorum(), one.write_quorum()), []).append(name)
+    return found
+
+
 def _serving(preference: PreferenceList) -> list[NodeId]:
     return [node for node in preference.primaries if node not in preference.newcomers]
 
@@ -94,14 +96,4 @@ def partitions_of(
             {primary: node for node, primary in preference.slots_among(reachable) if primary}
             for preference in preferences
         ],
-    )
-
-
-def comparison_of(report: DivergenceReport, now_ms: int) -> Comparison:
-    """Count each partition once, although it is compared for each `n_val`."""
-    different = {one.partition for one in report.partitions if not one.equal}
-    incomplete = {one.partition for one in report.partitions if one.silent} - different
-    equal = {one.partition for one in report.partitions} - different - incomplete
-    return Comparison(
-        at_ms=now_ms, equal=len(equal), incomplete=len(incomplete), different=len(different)
     )

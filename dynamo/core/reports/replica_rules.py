@@ -3,12 +3,13 @@
 from collections.abc import Iterator
 
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.quorum_rules import Outlook
 from dynamo.core.reports.wording import listed, many, subject, them
 
 SAFE = "Data is safe"
 
 
-def missing_replicas(seen: Evidence) -> Iterator[Finding]:
+def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
     """Partitions with fewer live replicas than `n_val`; tells of the buckets that are worst off."""
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
@@ -46,12 +47,14 @@ def missing_replicas(seen: Evidence) -> Iterator[Finding]:
         )
     else:
         most = max(replicas for replicas in live if replicas < n)
+        is_last = bool(outlook.after_a_failure)
         yield Finding(
             Tone.WARN,
             f"{SAFE}, with less in reserve",
             f"{said} {_between(fewest, most)} of {n} replicas{end}",
-            f"Until morning, yes. {_reserve(seen, 'more node')}",
+            "No. The next failure makes requests fail." if is_last else "Yes, until more fails.",
             to_do,
+            presses=is_last,
         )
 
 
@@ -86,13 +89,6 @@ def _between(low: int, high: int) -> str:
     return str(low) if low == high else f"{low} to {high}"
 
 
-def _reserve(seen: Evidence, node: str = "node") -> str:
-    if seen.fewest < 2:
-        return "Keys with one replica are out of reach if their node fails."
-    spare = f"One {node}" if seen.fewest == 2 else many(seen.fewest - 1, node)
-    return f"{spare} may fail, and every partition still has a live replica."
-
-
 def moves(seen: Evidence) -> Iterator[Finding]:
     """Partitions that move or wait, and nodes that wait to be taken in."""
     moving = seen.situation.moving
@@ -104,10 +100,11 @@ def moves(seen: Evidence) -> Iterator[Finding]:
     if not changes and (receivers := seen.in_state("receiving")):
         changes = [f"{subject(receivers, 'takes', 'take')} over data"]
     change = ", ".join(changes) or "The placement changes"
-    if moving.partitions and (moving.lacks_majority or moving.waits):
-        awaited = "a majority of the members" if moving.lacks_majority else listed(moving.waits)
-        obstacles = [f"{n}: {why}." for n, why in moving.waits.items() if n in seen.vitals]
-        to_do = obstacles[0] if obstacles else "It goes on by itself afterwards."
+    if moving.waits or (moving.partitions and moving.lacks_majority):
+        obstacles = [f"{n} {why}." for n, why in moving.waits.items() if n in seen.vitals]
+        lacks_majority = moving.lacks_majority and not obstacles
+        awaited = "a majority of the members" if lacks_majority else listed(moving.waits)
+        to_do = obstacles[0] if obstacles else "It goes on when enough nodes answer again."
         yield Finding(
             Tone.WARN,
             "A move waits",
@@ -120,7 +117,7 @@ def moves(seen: Evidence) -> Iterator[Finding]:
             Tone.OK,
             _safe(seen),
             f"{change}: {many(moving.partitions, 'partition is', 'partitions are')} moving.",
-            f"Yes. {_reserve(seen)}",
+            "Yes.",
             "Nothing. This ends by itself.",
         )
     if waiting := seen.in_state("waiting"):
@@ -128,7 +125,7 @@ def moves(seen: Evidence) -> Iterator[Finding]:
             Tone.OK,
             _safe(seen),
             f"{subject(waiting, 'waits', 'wait')} to be taken in.",
-            f"Yes. {_reserve(seen)}",
+            "Yes.",
             f"If this lasts, run `dynamo cluster change --join {min(waiting)}`.",
         )
 
@@ -158,4 +155,4 @@ def all_in_place(seen: Evidence) -> Finding:
         )
     end = "." if seen.fewest == most else ", as many as its bucket asks for."
     said = f"All data has {_between(seen.fewest, most)} live replicas{end}"
-    return Finding(Tone.OK, _safe(seen), said, f"Nothing waits. {_reserve(seen)}", "Nothing.")
+    return Finding(Tone.OK, _safe(seen), said, "Nothing waits.", "Nothing.")

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.receipts import decode_receipt, encode_receipt
-from dynamo.core.reports.vitals import Amount, Whole
+from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
 from dynamo.errors import CodecError
 
 COUNTED_KEYS_MAX: Final = 256
@@ -17,9 +17,6 @@ HOT_KEYS_MAX: Final = 10
 
 REQUESTS_MAX: Final = 10
 """Of slow and of failed requests each, so that a flood of one kind does not hide the other."""
-
-Name = tuple[str, str, str]
-"""Bucket type, bucket and key; bytes that are not UTF-8 are surrogates."""
 
 
 class FrequentKeys:
@@ -60,20 +57,14 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     notable: Sequence[NodeRequest]
 
 
-class _Named(Struct, frozen=True):
-    bucket_type: str
-    bucket: str
-    key: str
-
-
-class HotKey(_Named, frozen=True):
+class HotKey(KeyName, frozen=True):
     """A key with its reads and writes a second."""
 
     gets_s: float
     puts_s: float
 
 
-class NotableRequest(_Named, frozen=True):
+class NotableRequest(KeyName, frozen=True):
     """A request that was slow or failed.
 
     Attributes:

@@ -5,28 +5,15 @@ trouble. The most urgent finding is the sentence, and the others follow it, so n
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from msgspec import Struct
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports import node_rules, replica_rules
+from dynamo.core.reports import node_rules, quorum_rules, replica_rules
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
+from dynamo.core.reports.quorum_rules import Outlook
 from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
 from dynamo.core.reports.wording import listed, many
-
-_RULES: Final = (
-    replica_rules.missing_replicas,
-    node_rules.disks,
-    node_rules.duplicates,
-    node_rules.links,
-    node_rules.slow_nodes,
-    node_rules.silent_nodes,
-    replica_rules.moves,
-    node_rules.failed_requests,
-    replica_rules.handoff,
-)
-"""Causes come before their effects; this order decides between equally urgent findings."""
 
 
 class Verdict(Finding, frozen=True, kw_only=True):
@@ -34,6 +21,7 @@ class Verdict(Finding, frozen=True, kw_only=True):
 
     Attributes:
         clients: whether clients notice.
+        next_failure: what they notice if one more node fails; null from version 0.1.0.
         also: the other findings, the most urgent first.
         unknown: what is not known because nodes are silent; empty if all answered.
         live: how many partitions have 0, 1, ... live replicas, up to the default `n_val`.
@@ -43,6 +31,7 @@ class Verdict(Finding, frozen=True, kw_only=True):
     """
 
     clients: str
+    next_failure: str | None = None
     also: Sequence[Finding]
     unknown: str
     live: Sequence[int]
@@ -58,12 +47,16 @@ class Health(Struct, frozen=True, kw_only=True):
         node: the asked node.
         at_ms: its wall clock when the others had answered.
         epoch: of its placement.
+        level: of the cluster; null from version 0.1.0.
+        can_upgrade: all members know a higher level, which `dynamo cluster upgrade` switches to.
     """
 
     node: NodeId
     cluster: str
     at_ms: int
     epoch: int
+    level: int | None = None
+    can_upgrade: bool = False
     verdict: Verdict
     nodes: Sequence[NodeHealth]
     moving: Moving
@@ -72,7 +65,23 @@ class Health(Struct, frozen=True, kw_only=True):
 def judge(situation: Situation) -> Verdict:
     """The verdict on a cluster."""
     seen = Evidence(situation)
-    findings = [finding for rule in _RULES for finding in rule(seen)]
+    outlook = Outlook(seen)
+    # Causes come before their effects; this order decides between equally urgent findings.
+    findings = [
+        *replica_rules.missing_replicas(seen, outlook),
+        *node_rules.disks(seen),
+        *node_rules.expired_keys(seen),
+        *node_rules.duplicates(seen),
+        *node_rules.links(seen),
+        *quorum_rules.unmet_quorums(outlook),
+        *node_rules.slow_nodes(seen),
+        *node_rules.silent_nodes(seen),
+        *node_rules.idle_nodes(seen),
+        *node_rules.wrong_clocks(seen),
+        *replica_rules.moves(seen),
+        *node_rules.failed_requests(seen),
+        *replica_rules.handoff(seen),
+    ]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
     first, *also = findings or [replica_rules.all_in_place(seen)]
     pressing = next((one for one in findings if one.presses or one.tone is Tone.BAD), first)
@@ -83,10 +92,11 @@ def judge(situation: Situation) -> Verdict:
         tone=first.tone,
         meaning=first.meaning,
         sentence=first.sentence,
-        can_wait=first.can_wait if pressing is first else f"Not for long: {pressing.sentence}",
+        can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
         presses=pressing.presses,
         to_do=first.to_do,
-        clients=_clients(seen),
+        clients=_clients(seen, outlook),
+        next_failure=quorum_rules.next_failure(seen, outlook),
         also=also,
         unknown=f"Requests, hints and disk of {listed(silent)} are not known." if silent else "",
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
@@ -96,16 +106,18 @@ def judge(situation: Situation) -> Verdict:
     )
 
 
-def _clients(seen: Evidence) -> str:
+def _clients(seen: Evidence, outlook: Outlook) -> str:
     requests = seen.total(lambda vitals: vitals.recent.requests)
     failed = seen.total(lambda vitals: vitals.recent.failed)
     counted = f"{failed:,} of {many(requests, 'request')} failed {node_rules.LATELY}."
+    if outlook.now:
+        return f"Yes: {outlook.now} fail."
     if failed > node_rules.NOTICED_SHARE * requests:
         return f"Yes: {counted}"
     if not seen.fewest:
         return f'They may: a stand-in answers "not found" for a key that exists. {counted}'
     if not requests:
-        return f"No request was counted {node_rules.LATELY}."
+        return f"Requests can meet their quorums; none was counted {node_rules.LATELY}."
     if any(map(node_rules.is_slow, seen.situation.nodes)):
         return f"Some wait longer; {counted}"
     if failed:

@@ -1,20 +1,22 @@
 """The state of each node and of the cluster, as the verdict needs it."""
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Literal
+from typing import Final, Literal, NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from dynamo.core.ids import NodeId
-
-Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-Amount = Annotated[float, Meta(ge=0, le=1e18)]
-"""Numbers that peers send have bounds, so that sums and ratios of them are finite."""
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.fields import Amount, Whole
+from dynamo.core.reports.holdings import Expired, KeptHints
 
 State = Literal["waiting", "joining", "receiving", "member", "leaving"]
 
 RECENT_MIN = 5
 """For so many minutes a failure is mentioned."""
+
+FREE_BYTES_MIN: Final = 16 * 2**20
+"""A disk with less free space counts as full."""
 
 
 class Counts(Struct, frozen=True, kw_only=True):
@@ -53,15 +55,6 @@ class Latencies(Struct, frozen=True, kw_only=True):
     put_p99_ms: Amount = 0
 
 
-class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
-    """The hints that a node keeps for another."""
-
-    target: NodeId
-    hints: Whole
-    size_bytes: Whole = 0
-    oldest_age_s: Amount | None = None
-
-
 class Vitals(Struct, frozen=True, kw_only=True):
     """What a node says of itself.
 
@@ -69,13 +62,16 @@ class Vitals(Struct, frozen=True, kw_only=True):
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
         requests_s: requests a second in the last minute.
-        held_bytes: the size of its store.
+        held_bytes: the size of its data.
         room_bytes: how much more fits.
         stalled_s: for at least so long writes have waited for its disk, and none was stored.
         refills: it lost its disk and does not have all its data back.
         is_empty: it surely holds no key.
         keys_repaired: by reads and by anti-entropy, since its start.
         pacing_rate: units of background work that it allows a second.
+        serves: it takes requests of clients; not while it starts or stops.
+        duplicates: the names that it saw used by a second process, with that one's address.
+        clock_error_s: how far its wall clock is from that of the majority.
     """
 
     unreached: Sequence[NodeId] = ()
@@ -90,6 +86,15 @@ class Vitals(Struct, frozen=True, kw_only=True):
     is_empty: bool = False
     keys_repaired: Whole = 0
     pacing_rate: Amount = 0
+    serves: bool = True
+    duplicates: Mapping[NodeId, str] = {}
+    expired: Expired = Expired()
+    clock_error_s: Amount = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it has too little free space to count on it for writes."""
+        return self.room_bytes < FREE_BYTES_MIN
 
 
 class NodeHealth(Struct, frozen=True, kw_only=True):
@@ -102,6 +107,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
         away_since_ms: since when the asked node has not reached it.
         answer_ms: the shortest time that it took to answer lately.
         duplicate: where a second process runs under its name.
+        version: of its program; null without a connection to it.
         vitals: null if it did not answer.
     """
 
@@ -114,6 +120,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     away_since_ms: int | None = None
     answer_ms: float | None = None
     duplicate: str | None = None
+    version: str | None = None
     vitals: Vitals | None = None
 
 
@@ -135,6 +142,13 @@ ReplicaSets = Mapping[frozenset[NodeId], int]
 """The sets of nodes that serve partitions, and how many partitions each set serves."""
 
 
+class Quorums(NamedTuple):
+    """What the requests of a bucket need, unless they name quorums of their own."""
+
+    read: ReadQuorum
+    write: WriteQuorum
+
+
 class Situation(Struct, frozen=True, kw_only=True):
     """All that the verdict follows from.
 
@@ -143,10 +157,12 @@ class Situation(Struct, frozen=True, kw_only=True):
         nodes: the members that are not removed.
         n_val: of buckets that have none of their own.
         replica_sets: for each `n_val` that a bucket has.
+        quorums: those in use, each with the bucket types and buckets that have them.
     """
 
     me: NodeId
     nodes: Sequence[NodeHealth]
     n_val: int
     replica_sets: Mapping[int, ReplicaSets]
+    quorums: Mapping[Quorums, Sequence[str]]
     moving: Moving = Moving()

@@ -10,10 +10,10 @@ def many(count: int, one: str, more: str = "") -> str:
     return f"{count:,} {one if count == 1 else more or one + 's'}"
 
 
-def listed(nodes: Collection[str]) -> str:
+def listed(nodes: Collection[str], what: str = "nodes") -> str:
     """The names of a few nodes, or the number of many."""
     if len(nodes) > _NAMED_MAX:
-        return f"{len(nodes)} nodes"
+        return f"{len(nodes)} {what}"
     *first, last = sorted(nodes, key=lambda name: (len(name), name))
     return f"{', '.join(first)} and {last}" if first else last
 

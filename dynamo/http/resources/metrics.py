@@ -5,7 +5,7 @@ the library's global one. The figures of the process have the names that all pro
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -20,12 +20,17 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 from dynamo.core.figures import Buckets, Count, Figure, Gauge
+from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.verdict import Health
 from dynamo.http.negotiation import quality_of
 from dynamo.http.paths import Target
 from dynamo.http.reply import Reply
 from dynamo.http.request import Request
 
 PREFIX: Final = "dynamo_"
+
+_VERDICTS: Final = {Tone.OK: 0, Tone.WARN: 1, Tone.BAD: 2}
+_NO_VERDICT: Final = 3
 
 _ALWAYS_SUITS: Final = frozenset({"text/plain", "*/*"})
 _VERSIONS = re.compile(r"version=([^,;]*)")
@@ -35,19 +40,28 @@ _VERSION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){0,2}", re.ASCII)
 class Metrics:
     """The handler for `/metrics`."""
 
-    def __init__(self, figures: Sequence[Figure], node_id: str) -> None:
+    def __init__(
+        self,
+        figures: Sequence[Figure],
+        node_id: str,
+        health: Callable[[], Awaitable[Health | None]],
+    ) -> None:
         """Register the figures.
 
         Args:
             figures: what is shown.
             node_id: of the node that they are about.
+            health: asks the cluster for its verdict; None if there is none now.
         """
+        self._health = health
+        self._figures = _Figures(figures, node_id)
         self._registry = CollectorRegistry()
-        self._registry.register(_Figures(figures, node_id))
+        self._registry.register(self._figures)
         ProcessCollector(registry=self._registry)
 
     async def scrape(self, request: Request, target: Target, query: str) -> Reply:
         """GET of all figures, in the text format or as OpenMetrics."""
+        self._figures.health = await self._health()
         return self.exposition(request.headers.get("Accept", ""))
 
     def exposition(self, accept: str) -> Reply:
@@ -84,6 +98,7 @@ class _Figures(Collector):
     """Gives the figures to the library."""
 
     def __init__(self, figures: Sequence[Figure], node_id: str) -> None:
+        self.health: Health | None = None
         self._figures = figures
         self._node_id = node_id
 
@@ -91,6 +106,27 @@ class _Figures(Collector):
         yield InfoMetricFamily(PREFIX + "node", "which node this is", {"node": self._node_id})
         for figure in self._figures:
             yield _family(figure)
+        yield from _of_cluster(self.health)
+
+
+def _of_cluster(health: Health | None) -> Iterator[Metric]:
+    yield GaugeMetricFamily(
+        PREFIX + "verdict",
+        "the verdict of `dynamo status`: 0 ok, 1 warn, 2 bad, 3 this node has none",
+        value=_NO_VERDICT if health is None else _VERDICTS[health.verdict.tone],
+    )
+    if health is None:
+        return
+    for name, said, value in (
+        ("members", "nodes of the cluster", len(health.nodes)),
+        ("members_down", "members that no node that answers reaches", len(health.verdict.away)),
+        ("upgrade_available", "1 if `dynamo cluster upgrade` is due", health.can_upgrade),
+    ):
+        yield GaugeMetricFamily(PREFIX + name, said, value=value)
+    versions = InfoMetricFamily(PREFIX + "member", "the version that each member runs")
+    for one in health.nodes:
+        versions.add_metric([], {"member": one.node, "version": one.version or "unknown"})
+    yield versions
 
 
 def _family(figure: Figure) -> Metric:

@@ -9,15 +9,12 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import Target
 from dynamo.http.reply import Reply, Stream
 from dynamo.http.request import Request
-from dynamo.http.resources.admin import Admin
+from dynamo.http.resources.admin import AdminRequests
 from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
 from dynamo.http.resources.cluster import ClusterChanges
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
-from dynamo.http.resources.placement import PlacementReport
-from dynamo.http.resources.preflist import Preflist
-from dynamo.http.resources.reports import ClusterReports
 from dynamo.http.resources.server_info import ServerInfo
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
@@ -37,7 +34,6 @@ class Resources:
         self, api: Api, figures: Sequence[Figure], description: Callable[[], bytes]
     ) -> None:
         """`figures` is what the HTTP interface counts; `description` makes `/openapi.json`."""
-        node = api.node
         bodies = BodyReader(
             body_bytes_max=api.config.object_bytes_max, reading_bytes_max=api.memory_bytes_max
         )
@@ -49,14 +45,9 @@ class Resources:
         self.buckets = Buckets(api, small_bodies)
         self.types = BucketTypes(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)
-        self.info = ServerInfo(api, figures, description)
-        self.metrics = Metrics((*node.operations.figures, *figures), api.config.node_id)
-        self.preflist = Preflist(api)
-        self.placement = PlacementReport(api)
-        self.admin = Admin(api)
-        own = {
-            "stats": self.info.everything,
-            "hints": self.admin.own_hints,
-            "tombstones": self.admin.own_tombstones,
-        }
-        self.reports = ClusterReports(api, figures, own)
+        statistics = api.admin.statistics
+        statistics.add(figures)
+        self.info = ServerInfo(api.admin, description)
+        self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
+        self.admin = AdminRequests(api)
+        self.reports = api.admin

@@ -1,8 +1,11 @@
 """Routes for operators: reports about the node, the cluster and single keys; changes."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
+from dynamo.api.admin import FRESH_S, Admin
+from dynamo.core.reports.members import Rights
 from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WHEN_WRITING,
@@ -15,10 +18,10 @@ from dynamo.http.openapi.answers import (
     shared,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.resources.reports import FRESH_S
+from dynamo.http.resources.admin import sending, sending_of_key
 from dynamo.http.routes.route import Route, reported
 
-_SHARED: Final = {
+_OF_CLUSTER: Final = {
     "health": ("Health", "Read the verdict on the cluster, and the state of each node"),
     "history": ("History", "Read requests and latencies of the last half hour"),
     "traffic": ("Traffic", "Read the hot keys, and the last slow and failed requests"),
@@ -52,56 +55,34 @@ _HINTS_WAITED: Final[Answers] = {
 def routes() -> Iterator[Route]:
     """The routes."""
     yield from _reports()
-    yield from map(_shared, _SHARED)
+    yield from map(_of_cluster, _OF_CLUSTER)
     for form, key in _KEYS.items():
         yield from _of_key(form, key)
     yield from _changes()
 
 
 def _reports() -> Iterator[Route]:
-    yield Route(
-        "GET",
-        "/admin/me",
-        lambda on: on.reports.rights,
-        "readRights",
-        "Read what the caller may do.",
-        reported("Rights"),
-        before_join=True,
-    )
-    yield Route(
-        "GET",
-        "/admin/members",
-        lambda on: on.admin.members,
-        "readMembers",
-        "Read the members of the cluster.",
-        reported("Members"),
-        before_join=True,
-    )
-    yield Route(
-        "GET",
-        "/admin/ring",
-        lambda on: on.admin.ring,
-        "readRing",
-        "Read the owner of each partition.",
-        reported("RingTable"),
-        before_join=True,
-    )
-    yield Route(
-        "GET",
-        "/admin/placement",
-        lambda on: on.placement.read,
-        "readPlacement",
-        "Read who serves which keys.",
-        reported("Placement"),
-    )
-    yield Route(
-        "GET",
-        "/admin/hints",
-        lambda on: on.admin.hints,
-        "readHints",
-        "Read the hints of the asked node.",
-        reported("Hints"),
-        before_join=True,
+    def own(path: str, schema: str, said: str, make: Callable[[Admin], object]) -> Route:
+        return Route(
+            "GET",
+            f"/admin/{path}",
+            lambda on: sending(partial(make, on.reports)),
+            f"read{schema.removesuffix('Table')}",
+            said,
+            reported(schema),
+            before_join=path != "placement",
+        )
+
+    yield own("me", "Rights", "Read what the caller may do.", lambda _: Rights())
+    yield own("members", "Members", "Read the members of the cluster.", Admin.members)
+    yield own("ring", "RingTable", "Read the owner of each partition.", Admin.ring)
+    yield own("placement", "Placement", "Read who serves which keys.", Admin.placement)
+    yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())
+    yield own(
+        "tombstones",
+        "Tombstones",
+        "Read which deleted keys are kept, and why.",
+        lambda of: of.tombstones(),
     )
     yield Route(
         "POST",
@@ -122,25 +103,18 @@ def _reports() -> Iterator[Route]:
         reported("Divergence"),
         ("keys_max", "timeout"),
     )
-    yield Route(
-        "GET",
-        "/admin/tombstones",
-        lambda on: on.admin.tombstones,
-        "readTombstones",
-        "Read which deleted keys are kept, and why.",
-        reported("Tombstones"),
-        before_join=True,
-    )
 
 
-def _shared(name: str) -> Route:
-    schema, said = _SHARED[name]
+def _of_cluster(name: str) -> Route:
+    schema, said = _OF_CLUSTER[name]
+    if name in FRESH_S:
+        said += f"; callers share an answer for up to {FRESH_S[name]:g} s"
     return Route(
         "GET",
         f"/admin/{name}",
-        lambda on: on.reports.shared(name),
+        lambda on: sending(on.reports.of_cluster[name]),
         f"poll{schema}",
-        f"{said}; callers share an answer for up to {FRESH_S[name]:g} s.",
+        f"{said}.",
         reported(schema),
     )
 
@@ -150,7 +124,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
     yield Route(
         "GET",
         f"/admin/locate/{key}",
-        lambda on: on.admin.locate,
+        lambda on: sending_of_key(on.reports.place),
         f"locate{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
         {**reported("Place"), **unknown},
@@ -159,7 +133,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
     yield Route(
         "GET",
         f"/admin/local/{key}",
-        lambda on: on.admin.local,
+        lambda on: sending_of_key(on.reports.held),
         f"readLocal{form}",
         "Read the asked node's own copy of a key, and its hints for it.",
         reported("Held"),
@@ -168,7 +142,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
     yield Route(
         "GET",
         f"/admin/copies/{key}",
-        lambda on: on.reports.copies,
+        lambda on: sending_of_key(on.reports.copies),
         f"readCopies{form}",
         "Read all copies of a key side by side, and their merge; nothing is repaired.",
         {**reported("KeyCopies"), **unknown},

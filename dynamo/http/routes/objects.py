@@ -137,7 +137,7 @@ def routes() -> Iterator[Route]:
             yield Route(
                 "GET",
                 f"{keys}/{{key}}/preflist",
-                lambda on: on.preflist.read,
+                lambda on: on.admin.preflist,
                 f"read{style}PreferenceList",
                 "Read who is asked for a key now: reachable primaries, and stand-ins for others.",
                 _PREFERRED,

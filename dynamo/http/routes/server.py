@@ -59,6 +59,16 @@ def routes() -> Iterator[Route]:
     )
     yield Route(
         "GET",
+        "/ready",
+        lambda on: on.info.ready,
+        "ready",
+        "Check that the node serves and has its data: for load balancers and rolling restarts.",
+        {**ALWAYS, "200": answer("The node is ready.", bodies(text_html="Text"))},
+        tag=SERVER,
+        before_join=True,
+    )
+    yield Route(
+        "GET",
         "/stats",
         lambda on: on.info.stats,
         "readStats",

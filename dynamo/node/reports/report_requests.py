@@ -1,7 +1,6 @@
 """Asks all members for a report by its name, and answers such questions.
 
-Reports travel as JSON, so a newer node can add a field or a report without a new protocol. The
-standard library encodes them, because names that are not UTF-8 hold surrogates.
+Reports travel as JSON, so a newer node can add a field or a report without a new protocol.
 """
 
 import json
@@ -12,6 +11,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.fields import encode_report
 from dynamo.errors import BadRequest, DynamoError, Overloaded
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
@@ -95,11 +95,6 @@ class Inquiry(Part):
         since_s = self._clock_s() - _TIMES_S
         took_s = [end_s - at_s for at_s, end_s in self._times_s.get(node, ()) if end_s > since_s]
         return round(1000 * min(took_s), 1) if took_s else None
-
-
-def encode_report(report: object) -> bytes:
-    """A report as JSON in ASCII; bytes become base64."""
-    return json.dumps(msgspec.to_builtins(report), separators=(",", ":")).encode()
 
 
 def _decoded(reply: Reply | DynamoError | None, shape: type[_T]) -> _T | None:

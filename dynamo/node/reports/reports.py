@@ -1,31 +1,29 @@
-"""Makes this node's part of each report, and puts the parts of all nodes together."""
+"""Makes the reports about the whole cluster from the parts that each node gives."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
-import msgspec
-
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, decode_key, type_prefix
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.history import History, NodeStep, history_of
-from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of, excerpt_of
+from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
 from dynamo.core.reports.partitions import (
     Partitions,
     fewest_placed,
     partitions_of,
+    quorums_in_use,
     replica_sets,
     state_of,
 )
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
 from dynamo.core.reports.verdict import Health, judge
 from dynamo.core.reports.vitals import (
-    RECENT_MIN,
-    KeptHints,
     Moving,
     NodeHealth,
     Situation,
@@ -34,18 +32,15 @@ from dynamo.core.reports.vitals import (
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part
-from dynamo.node.peers.links import Links
 from dynamo.node.reports.journal import Journal
-from dynamo.node.reports.local import Operations
+from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
 from dynamo.node.reports.shared import Shared
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.stats import Stats
-from dynamo.node.stores import Stores
-from dynamo.storage.engine import Size
 
 MOVES_FRESH_S: Final = 1.8
 
@@ -54,6 +49,7 @@ class Reports(Part):
     """The reports about the whole cluster.
 
     Attributes:
+        own: those about this node alone.
         inquiry: asks all members.
         recorder: the recent past of this node's figures.
         moves: how far the current move is.
@@ -62,40 +58,40 @@ class Reports(Part):
     def __init__(
         self,
         view: ClusterView,
-        links: Links,
-        stores: Stores,
-        operations: Operations,
+        heartbeats: Heartbeats,
+        own: OwnReports,
+        recorder: Recorder,
         coordinator: Coordinator,
-        stats: Stats,
         send: Send,
         clock_s: Callable[[], float],
         wall_ms: Callable[[], int],
         *,
         cluster_name: str,
-        size: Callable[[], Size],
+        statistics: Callable[[], object],
+        programs: Callable[[], Mapping[NodeId, Program | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
     ) -> None:
+        self.own = own
+        self.recorder = recorder
+        self.moves = Shared(move_status, MOVES_FRESH_S, self.stamp)
         self._view = view
-        self._links = links
-        self._stores = stores
-        self._operations = operations
-        self._clock_s = clock_s
+        self._heartbeats = heartbeats
         self._wall_ms = wall_ms
         self._cluster_name = cluster_name
-        self._size = size
-        self._journal = Journal(view, links.heartbeats, wall_ms)
-        self.moves = Shared(move_status, MOVES_FRESH_S, self.stamp)
-        self.recorder = Recorder(stats, clock_s, wall_ms)
-        self.recorder.watch(operations.figures)
+        self._programs = programs
+        self._journal = Journal(view, heartbeats, wall_ms)
         traffic = TrafficLog(clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
         self.inquiry = Inquiry(view, send, clock_s)
         self.inquiry.offers |= {
-            "vitals": lambda _: self._vitals(),
-            "history": lambda _: self.recorder.steps(),
+            "vitals": lambda _: own.vitals(),
+            "hints": lambda _: own.hints(),
+            "tombstones": lambda _: own.tombstones(),
+            "stats": lambda _: statistics(),
+            "history": lambda _: recorder.steps(),
             "traffic": lambda _: traffic.report(),
-            "copies": self._excerpts,
+            "copies": own.excerpts,
         }
 
     def handlers(self) -> Handlers:
@@ -116,45 +112,18 @@ class Reports(Part):
     def _count(self) -> ReplicaCount | None:
         return self._view.overrides.of(type_prefix(DEFAULT_BUCKET_TYPE), self._n_val())
 
-    # -- this node's parts -----------------------------------------------------------------------
-
-    def _vitals(self) -> Vitals:
-        recorder, size, trees = self.recorder, self._size(), self._stores.trees
-        minute, minute_s = recorder.counted(60)
-        repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
-        return Vitals(
-            unreached=sorted(self._view.peers() - self._view.reachable),
-            recent=recorder.counted(60 * RECENT_MIN)[0],
-            requests_s=round(minute.requests / minute_s, 2),
-            latencies=recorder.latencies(),
-            held_bytes=size.held_bytes,
-            room_bytes=max(size.room_bytes, 0),
-            stalled_s=recorder.stalled_s(),
-            hints=msgspec.convert(self._operations.hints(), list[KeptHints]),
-            refills=self._stores.refill.nodes_left > 0,
-            is_empty=not (trees.ns() or trees.unloaded()),
-            keys_repaired=int(sum(map(recorder.read, repairs))),
-            pacing_rate=round(recorder.read("pacing_rate")),
-        )
-
-    def _excerpts(self, key: bytes) -> list[Excerpt]:
-        decode_key(key)  # a peer may send anything
-        own, hints = self._stores.of(key)
-        states = [(None, own), *hints.items()]
-        return [excerpt_of(state, target) for target, state in states if state]
-
-    # -- the whole cluster -----------------------------------------------------------------------
-
     async def health(self) -> Health:
         """The verdict, and the state of each node."""
         vitals, moving = await asyncio.gather(self.inquiry.ask("vitals", Vitals), self._moving())
         view = self._view
         counts = fewest_placed(view.ring, view.n_vals, view.overrides)
+        programs = self._programs()
         situation = Situation(
             me=view.me,
-            nodes=self._nodes(vitals),
+            nodes=self._nodes(vitals, programs),
             n_val=self._n_val(),
             replica_sets={n: replica_sets(view.ring, n, count) for n, count in counts.items()},
+            quorums=quorums_in_use(view.properties.in_use()),
             moving=moving,
         )
         return Health(
@@ -162,26 +131,31 @@ class Reports(Part):
             cluster=self._cluster_name,
             at_ms=self._wall_ms(),
             epoch=view.ring.epoch,
+            level=view.level,
+            can_upgrade=all(one is not None and one.can > view.level for one in programs.values()),
             verdict=judge(situation),
             nodes=situation.nodes,
             moving=moving,
         )
 
-    def _nodes(self, vitals: Mapping[NodeId, Vitals | None]) -> list[NodeHealth]:
+    def _nodes(
+        self, vitals: Mapping[NodeId, Vitals | None], programs: Mapping[NodeId, Program | None]
+    ) -> list[NodeHealth]:
         ring = self._view.ring
         sets = replica_sets(ring, self._n_val(), self._count())
-        duplicates = self._links.instances.duplicates(self._clock_s())
+        duplicates = {n: at for one in vitals.values() if one for n, at in one.duplicates.items()}
         return [
             NodeHealth(
                 node=node,
                 state=state_of(ring, node),
-                opinion=self._operations.opinion(node),
+                opinion=str(self._heartbeats.opinion(node)),
                 zone=record.zone if seat is None else seat.zone,
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
                 away_since_ms=self._journal.away_since_ms.get(node),
                 answer_ms=self.inquiry.answer_ms(node),
                 duplicate=duplicates.get(node),
+                version=program.version if (program := programs.get(node)) else None,
                 vitals=vitals.get(node),
             )
             for record in self._view.membership.present()
@@ -190,8 +164,11 @@ class Reports(Part):
         ]
 
     async def _moving(self) -> Moving:
-        placement = self._view.ring.placement
-        if placement is None or not placement.targets:
+        ring, nodes = self._view.ring, (self._view.me, *self._view.peers())
+        placement = ring.placement
+        if placement is None:
+            return Moving()
+        if not placement.targets and all(state_of(ring, node) == "member" for node in nodes):
             return Moving()
         # A node that delays the status is named as slow; the verdict does not wait for it.
         with suppress(TimeoutError, DynamoError):

@@ -6,11 +6,11 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt, encode_receipt
+from dynamo.core.reports.fields import name_of
 from dynamo.core.reports.traffic import (
     HOT_KEYS_MAX,
     REQUESTS_MAX,
     FrequentKeys,
-    Name,
     NodeRequest,
     NodeTraffic,
 )
@@ -83,7 +83,7 @@ class TrafficLog:
         return NodeTraffic(
             requests_s=per_s * (old.samples + new.samples),
             hot=[
-                (_name(key), per_s * gets[key], per_s * puts[key])
+                (name_of(key), per_s * gets[key], per_s * puts[key])
                 # More than are shown: a key may be among the hottest only in the sum of all nodes.
                 for key, samples in (gets + puts).most_common(2 * HOT_KEYS_MAX)
                 if samples >= _SAMPLES_MIN
@@ -91,7 +91,7 @@ class TrafficLog:
             notable=[
                 NodeRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),
-                    name=_name(kept.key),
+                    name=name_of(kept.key),
                     kind=kept.kind,
                     took_ms=kept.took_ms,
                     error=kept.error,
@@ -101,8 +101,3 @@ class TrafficLog:
                 if now_s - kept.at_s < KEPT_S
             ],
         )
-
-
-def _name(key: Key) -> Name:
-    bucket_type, bucket, name = (part.decode("utf-8", "surrogateescape") for part in key)
-    return bucket_type, bucket, name

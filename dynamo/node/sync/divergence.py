@@ -11,10 +11,12 @@ import contextlib
 import random
 from collections.abc import Mapping, Sequence
 
-from dynamo.core.divergence import ComparedPartition, DivergenceReport, DivergentKey
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.merkle import SharedTree, digest_of, leaves_of
 from dynamo.core.quorum import N_MAX
+from dynamo.core.reports.divergence import ComparedPartition, DivergentKey
+from dynamo.core.reports.divergence import Divergence as DivergenceReport
+from dynamo.core.reports.fields import name_of
 from dynamo.core.siblings import Clock
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, held_clock
@@ -93,6 +95,8 @@ class Divergence:
             unequal = unfinished | {found.partition for found in divergent}
             partitions += [self._compared(p, n, roots[p], unequal) for p in sorted(roots)]
         return DivergenceReport(
+            node=self._view.me,
+            equal=all(found.equal and not found.silent for found in partitions),
             partitions=partitions,
             keys=keys[:keys_max],
             keys_left_out=left_out or len(keys) > keys_max,
@@ -225,13 +229,11 @@ class Divergence:
                 known = known.merge(held_clock(clock))
             if not all(held_clock(clock).covers(known) for clock in now[key].values()):
                 digests = {
-                    node: digest_of(key, clock) if clock != MISSING else None
+                    node: f"{digest_of(key, clock):016x}" if clock != MISSING else None
                     for node, clock in now[key].items()
                 }
                 partition = self._view.ring.partition_of(key)
-                found.append(
-                    DivergentKey(key=decode_key(key), partition=partition, digests=digests)
-                )
+                found.append(DivergentKey(*name_of(decode_key(key)), partition, digests))
         return found
 
     async def _read_clocks(self, n: int, keys: Sequence[bytes]) -> dict[bytes, dict[NodeId, bytes]]:

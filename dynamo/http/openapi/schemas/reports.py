@@ -1,4 +1,4 @@
-"""Schemas of the reports about the whole cluster, made from their classes. Pure."""
+"""Schemas of reports and of changes of the members, made from their structs. Pure."""
 
 import inspect
 import re
@@ -7,41 +7,56 @@ from typing import Any, Final
 
 import msgspec
 
+from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.core.cluster.routing_table import RoutingTable
+from dynamo.core.moves.changes import Changes, Commit
+from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
+from dynamo.core.reports.holdings import Held, Hints, HintsWaited, Tombstones
 from dynamo.core.reports.key_copies import KeyCopies
-from dynamo.core.reports.partitions import Comparison, Partitions
+from dynamo.core.reports.members import Members, Place, Rights, RingTable
+from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
-from dynamo.http.openapi.parts import FLAG, Json, named, of, or_null, record, table
+from dynamo.http.openapi.parts import Json, named, or_null, table
+
+_REQUESTS: Final = (Changes, Commit)
+_REPORTS: Final = (
+    *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
+    *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
+    *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus),
+)
 
 _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)
 
 
-def _described(schema: dict[str, Any]) -> Json:
+def schemas() -> Mapping[str, Json]:
+    """The schemas by name."""
+    # A node sends all fields of a report; their defaults are for reading those of older nodes.
+    reports = {
+        name: {**schema, "required": [*schema["properties"]], "additionalProperties": False}
+        if "properties" in schema
+        else schema
+        for name, schema in _of_structs(_REPORTS).items()
+    }
+    each = {
+        f"Each{name}": table(or_null(named(name)), "Node to its answer; null if it gave none.")
+        for name in ("Stats", "Hints", "Tombstones")
+    }
+    return {**_of_structs(_REQUESTS), **reports, **each, "Placement": named("RoutingTable")}
+
+
+def _of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:
+    made = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")[1]
+    return {name: _described(schema) for name, schema in made.items()}
+
+
+def _described(schema: dict[str, Any]) -> dict[str, Any]:
     """Move each of the `Attributes` of a class's docstring to its property."""
+    if "description" not in schema:  # `python -OO` drops docstrings
+        return schema
     summary, _, attributes = inspect.cleandoc(schema["description"]).partition("\n\nAttributes:")
     for name, said in _ATTRIBUTE.findall(attributes):
         schema["properties"][name]["description"] = " ".join((said[0].upper() + said[1:]).split())
-    return of(summary, schema)
-
-
-_OF_CLASSES: Final = msgspec.json.schema_components(
-    [Health, History, Traffic, Partitions, Comparison, KeyCopies],
-    ref_template="#/components/schemas/{name}",
-)[1]
-
-SCHEMAS: Final[Mapping[str, Json]] = {
-    **{name: _described(schema) for name, schema in _OF_CLASSES.items()},
-    **{
-        f"Each{name}": table(or_null(named(name)), "Node to its answer; null if it gave none.")
-        for name in ("Stats", "Hints", "Tombstones")
-    },
-    "Rights": record(
-        "What the caller may do.",
-        {
-            "authentication": of("Nobody is identified.", {"const": "none"}),
-            "may_read": FLAG,
-            "may_write": of("Data, settings of buckets, and the members.", FLAG),
-        },
-    ),
-}
+    return {**schema, "description": summary}

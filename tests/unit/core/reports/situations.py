@@ -2,7 +2,8 @@
 
 from collections import Counter
 
-from dynamo.core.reports.vitals import Counts, Moving, NodeHealth, Situation, Vitals
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.reports.vitals import Counts, Moving, NodeHealth, Quorums, Situation, Vitals
 
 NOW_MS = 1_795_000_000_000
 
@@ -12,7 +13,12 @@ def replicas_of(names, n):
     return [[names[(p + i) % len(names)] for i in range(min(n, len(names)))] for p in range(256)]
 
 
-def situation(count=4, *, down=(), joining=(), ns=(3,), moving=None, **vitals):
+def needing(n, nodes, primaries=0, *, sloppy=True):
+    read = ReadQuorum(n=n, r=nodes, pr=primaries, sloppy=sloppy)
+    return Quorums(read, WriteQuorum(n=n, w=nodes, pw=primaries, sloppy=sloppy))
+
+
+def situation(count=4, *, down=(), joining=(), ns=(3,), quorums=None, moving=None, **vitals):
     """Nodes n1, n2, ... as n1 sees them; `n2={...}` changes the vitals of n2."""
     names = [f"n{i + 1}" for i in range(count)]
     serving = [name for name in names if name not in joining]
@@ -35,5 +41,10 @@ def situation(count=4, *, down=(), joining=(), ns=(3,), moving=None, **vitals):
     ]
     sets = {n: Counter(map(frozenset, replicas_of(serving, n))) for n in ns}
     return Situation(
-        me="n1", nodes=nodes, n_val=ns[0], replica_sets=sets, moving=moving or Moving()
+        me="n1",
+        nodes=nodes,
+        n_val=ns[0],
+        replica_sets=sets,
+        quorums=quorums or {needing(n, n // 2 + 1): [f"type {n}"] for n in ns},
+        moving=moving or Moving(),
     )

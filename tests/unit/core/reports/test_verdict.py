@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from dynamo.core.reports.verdict import judge
 from dynamo.core.reports.vitals import Counts, KeptHints, Latencies, Moving
-from tests.unit.core.reports.situations import replicas_of, situation
+from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}
 SLOW = {"latencies": Latencies(put_p50_ms=900)}
@@ -34,7 +34,7 @@ CASES = {
     "back": (situation(n1=HINTS), "ok", ["1,209", "n3"]),
     "link cut": (situation(down=["n3"], n2={"unreached": []}), "warn", ["n1 cannot reach n3"]),
     "disk lost": (situation(n2={"refills": True}), "warn", ["n2", "192 of"]),
-    "disk full": (situation(n2={"room_bytes": 0}), "bad", ["n2", "room"]),
+    "disk full": (situation(n2={"room_bytes": 0}), "bad", ["n2", "space"]),
     "disk filling": (situation(n2={"room_bytes": 10**8}), "warn", ["n2", "90 %"]),
     "disk stalled": (situation(n2={"stalled_s": 4}), "bad", ["n2"]),
     "commits": (situation(n2={"recent": Counts(commits_failed=7)}), "bad", ["n2", "7 writes"]),
@@ -47,6 +47,7 @@ CASES = {
     "one slow request": (situation(n2=SLOW | {"requests_s": 0.02}), "ok", ["3 live"]),
     "slow for peers": (with_n4(answer_ms=400), "warn", ["n4 is slow"]),
     "no report": (with_n4(vitals=None), "warn", ["n4"]),
+    "starting": (situation(n2={"serves": False}), "warn", ["n2", "starting"]),
     "twice": (with_n4(duplicate="b:1"), "bad", ["n4", "twice"]),
     "waiting": (with_n4(state="waiting"), "ok", ["n4 waits"]),
     "joins": (joins(), "ok", ["n5", "40"]),
@@ -86,7 +87,8 @@ def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
 )
 def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count, ns, down):
     names = [f"n{i + 1}" for i in range(count)]
-    verdict = judge(situation(count, down=sorted(down), ns=ns))
+    any_one = {needing(n, 1): ["type"] for n in ns}
+    verdict = judge(situation(count, down=sorted(down), ns=ns, quorums=any_one))
     live = {n: [len(set(nodes) - down) for nodes in replicas_of(names, n)] for n in ns}
     assert verdict.live == [live[ns[0]].count(i) for i in range(ns[0] + 1)]
     assert (verdict.tone == "bad") == any(min(live[n]) < min(n, 2) for n in ns)

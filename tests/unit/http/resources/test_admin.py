@@ -4,8 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dynamo.core.divergence import ComparedPartition, DivergenceReport, DivergentKey
-from dynamo.core.ids import Key
+from dynamo.core.reports.divergence import ComparedPartition, Divergence, DivergentKey
 from dynamo.http.value_headers import context_of
 from tests.unit.http.nodes import STARTED_AT_MS, add_members, running
 from tests.unit.http.talk import talking
@@ -132,7 +131,9 @@ async def test_a_time_that_nobody_can_wait_is_refused(talk, said):
 
 
 async def test_divergence_names_keys_that_are_not_equal(node, talk, monkeypatch):
-    found = DivergenceReport(
+    found = Divergence(
+        node="n1",
+        equal=False,
         partitions=[
             ComparedPartition(
                 partition=1, n_val=3, primaries=("n1", "n2"), silent=("n1",), equal=False
@@ -140,7 +141,11 @@ async def test_divergence_names_keys_that_are_not_equal(node, talk, monkeypatch)
         ],
         keys=[
             DivergentKey(
-                key=Key(b"default", b"b", b"k\xff"), partition=1, digests={"n1": 255, "n2": None}
+                "default",
+                "b",
+                "k\udcff",
+                partition=1,
+                digests={"n1": "00000000000000ff", "n2": None},
             )
         ],
         keys_left_out=True,

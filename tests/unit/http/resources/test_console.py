@@ -1,16 +1,21 @@
 import json
+import re
 
 import pytest
 from jsonschema_rs import validator_for
 
 from dynamo.core.reports.key_copies import EXCERPT_BYTES_MAX
 from dynamo.http.description import document_bytes
-from dynamo.http.resources.reports import FRESH_S
 
 DOCUMENT = json.loads(document_bytes("1"))
+REPORTS = [
+    path.removeprefix("/admin/")
+    for path, methods in DOCUMENT["paths"].items()
+    if path.startswith("/admin/") and "get" in methods and not re.search("type|buckets/", path)
+]
 
 
-@pytest.mark.parametrize("name", [*FRESH_S, "me", "copies/{bucket}/{key}"])
+@pytest.mark.parametrize("name", REPORTS)
 async def test_a_report_is_as_described_also_with_bytes_that_are_no_text(talk, name):
     for _ in range(70):
         await talk.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")

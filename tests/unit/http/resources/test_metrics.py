@@ -32,7 +32,7 @@ async def _scraped(talk):
 
 def _only(figure):
     """A figure as it comes back."""
-    text = Metrics([figure], "n1").exposition("").body.decode()
+    text = Metrics([figure], "n1", health=None).exposition("").body.decode()
     return next(family for family in text_families(text) if family.name == f"dynamo_{figure.name}")
 
 
@@ -76,7 +76,7 @@ async def test_the_process_is_told_of_by_the_names_all_programs_use(talk):
 def test_a_scrape_changes_nothing_that_is_counted():
     stats = Stats(lambda: 1000.0)
     stats.get_latency.add(0.25)
-    metrics = Metrics(stats.figures, "n1")
+    metrics = Metrics(stats.figures, "n1", health=None)
     first, second = (metrics.exposition("").body.splitlines() for _ in range(2))
     own = [line for line in first if line.startswith(b"dynamo_")]
     assert own
@@ -155,7 +155,7 @@ _PIECES += ["escaping", "values", "dots", "q", " ", "\t", "x", "\udcff", "-", "1
 
 @given(st.lists(st.sampled_from(_PIECES), max_size=20).map("".join))
 def test_no_accept_header_breaks_a_scrape(accept):
-    reply = Metrics([Count("things", "things", lambda: 1)], "n1").exposition(accept)
+    reply = Metrics([Count("things", "things", lambda: 1)], "n1", health=None).exposition(accept)
     assert reply.status == 200
     assert b"dynamo_things_total 1.0" in reply.body
     assert reply.head.count("\r\n") == 2

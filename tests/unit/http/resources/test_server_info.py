@@ -2,7 +2,7 @@ import asyncio
 import json
 
 from dynamo.api import api
-from dynamo.http.resources.last_minute import LastMinute
+from dynamo.node.reports.last_minute import LastMinute
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import talking
 

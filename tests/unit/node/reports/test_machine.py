@@ -1,8 +1,8 @@
 import os
 from pathlib import Path
 
-from dynamo.http.resources import machine
-from dynamo.http.resources.machine import machine_figures
+from dynamo.node.reports import machine
+from dynamo.node.reports.machine import machine_figures
 
 
 def test_load_is_told_in_parts_of_256(monkeypatch):

@@ -1,5 +1,5 @@
 from dynamo.core.figures import Count, Gauge
-from dynamo.http.resources.last_minute import LastMinute
+from dynamo.node.reports.last_minute import LastMinute
 
 
 class Counted:

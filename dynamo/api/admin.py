@@ -1,0 +1,184 @@
+"""What an operator asks: reports about the node, about single keys, and about the cluster.
+
+For those about the cluster the node asks all others. Callers share such an answer for a moment, so
+ten consoles cost little more than one. It is made anew at once if a node went away or returned, or
+the placement changed.
+"""
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, cast
+
+from dynamo.api.buckets import Buckets
+from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.routing_table import RoutingTable
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
+from dynamo.core.reports.divergence import Comparison, comparison_of
+from dynamo.core.reports.holdings import Held, Hints, HintsWaited, Tombstones, held_of
+from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.members import Holder, Member, Members, Place, RingTable, ring_table_of
+from dynamo.core.reports.verdict import Health
+from dynamo.errors import DynamoError
+from dynamo.node.node import Node
+from dynamo.node.reports.shared import Shared
+
+FRESH_S: Final = {
+    "health": 1.8,
+    "moves": 2,
+    "traffic": 4.5,
+    "history": 14,
+    "comparison": 58,
+    "partitions": 60,
+    "each/stats": 1.8,
+}
+"""How long each answer is shared: a little less than the interval at which the console asks.
+Hints and tombstones are not shared, because scripts wait for them to be gone."""
+
+COMPARISON_S_MAX: Final = 20.0
+
+
+class Admin:
+    """The reports of one node.
+
+    Attributes:
+        statistics: the figures of the node, to which each door adds its own.
+        of_cluster: by name, the functions that make the reports about the whole cluster.
+    """
+
+    def __init__(self, node: Node, buckets: Buckets) -> None:
+        self._node = node
+        self._view = node.view
+        self._buckets = buckets
+        reports, ask = node.reports, node.reports.inquiry.ask
+        self.statistics = node.statistics
+        self.hints = reports.own.hints
+        self.tombstones = reports.own.tombstones
+        self.divergence = node.divergence
+        self.of_cluster: dict[str, Callable[[], Awaitable[Any]]] = {
+            "health": reports.health,
+            "moves": reports.moves.get,
+            "traffic": reports.traffic,
+            "history": reports.history,
+            "comparison": self._comparison,
+            "partitions": reports.partitions,
+            "each/stats": partial(ask, "stats", dict[str, Any]),
+            "each/hints": partial(ask, "hints", Hints),
+            "each/tombstones": partial(ask, "tombstones", Tombstones),
+        }
+        for name, fresh_s in FRESH_S.items():
+            self.of_cluster[name] = Shared(self.of_cluster[name], fresh_s, reports.stamp).get
+
+    def unready(self) -> str:
+        """Why clients should prefer other nodes, and the next node must not be stopped; or ""."""
+        if not self._node.serving:
+            return "the node is starting or stopping"
+        if self._node.stores.refill.nodes_left:
+            return "the node lost its disk, and is still being refilled from the other replicas"
+        return ""
+
+    async def health_if_known(self) -> Health | None:
+        """The verdict; None while this node does not serve, or has too many inquiries."""
+        if self._node.serving:
+            with suppress(DynamoError):
+                return cast("Health", await self.of_cluster["health"]())
+        return None
+
+    def members(self) -> Members:
+        """All members that this node knows, with its opinion of them."""
+        view, links = self._view, self._node.links
+        owned = Counter(view.ring.owners())
+        seats = placement.members if (placement := view.ring.placement) else {}
+        duplicates = self._node.reports.own.duplicates()
+        members = [
+            Member(
+                node=record.node_id,
+                state=record.state.name.lower(),
+                incarnation=record.incarnation,
+                rpc=str(record.rpc),
+                http=str(record.http),
+                zone=seats.get(record.node_id, record).zone,
+                weight=seats.get(record.node_id, record).weight,
+                tokens=owned[record.node_id],
+                opinion=self._opinion(record.node_id),
+                phi=round(links.heartbeats.phi(record.node_id), 2),
+                duplicate=duplicates.get(record.node_id),
+            )
+            for record in view.membership.all()
+        ]
+        name = self._node.cluster.name
+        return Members(node=view.me, cluster=name, level=view.level, members=members)
+
+    def _opinion(self, node: NodeId) -> str:
+        return str(self._node.links.heartbeats.opinion(node))
+
+    def ring(self) -> RingTable:
+        """The owner of each partition, and each node's share of the default bucket type."""
+        n = self._buckets.properties(DEFAULT_BUCKET_TYPE, b"").n_val
+        return ring_table_of(self._view.ring, n)
+
+    def placement(self) -> RoutingTable:
+        """What a client needs to send each request to a primary of its key."""
+        placement = self._view.placement
+        return RoutingTable(
+            node=self._view.me,
+            epoch=placement.epoch,
+            replicas=placement.replicas,
+            moving=len(placement.targets),
+            members={
+                record.node_id: str(record.http)
+                for record in self._view.membership.present()
+                if record.node_id in placement.members
+            },
+        )
+
+    async def wait_for_hints(self, timeout_s: float) -> HintsWaited:
+        """Wait until all hints that are held now are delivered, or until the time limit.
+
+        Raises:
+            Overloaded: too many callers wait already.
+        """
+        count, left = await self._node.maintenance.handoff.wait(timeout_s)
+        held = sum(left.values())
+        return HintsWaited(node=self._view.me, waited_for=count, held=held, targets=left)
+
+    async def _comparison(self) -> Comparison:
+        report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
+        return comparison_of(report, self._node.wall_ms())
+
+    # -- one key; all but `held` raise `UnknownBucketType` -----------------------------------------
+
+    def place(self, key: Key) -> Place:
+        """The preference list of a key."""
+        n = self._buckets.properties(key.bucket_type, key.bucket).n_val
+        preferred = self._view.preference_list(encode_key(key), n)
+        return Place(
+            partition=self._view.ring.partition_of(encode_key(key)),
+            n_val=n,
+            primaries=[*map(self._holder, preferred.primaries)],
+            stand_ins=[*map(self._holder, preferred.stand_ins)],
+        )
+
+    def _holder(self, node: NodeId) -> Holder:
+        record = self._view.membership.get(node)
+        http = None if record is None else str(record.http)
+        return Holder(node=node, http=http, opinion=self._opinion(node))
+
+    def slots(self, key: Key) -> tuple[int, Sequence[Slot]]:
+        """The partition of a key, its primaries that are up, and the stand-ins for the others."""
+        properties = self._buckets.properties(key.bucket_type, key.bucket)
+        ring, encoded = self._view.ring, encode_key(key)
+        up = {node for node in ring.nodes if self._opinion(node) == "up"}
+        slots = self._view.preference_list(encoded, properties.n_val).slots_among(up)
+        usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
+        return ring.partition_of(encoded), usable
+
+    def held(self, key: Key) -> Held:
+        """This node's own copy of a key, and its hints for it."""
+        return held_of(*self._node.stores.of(encode_key(key)))
+
+    async def copies(self, key: Key) -> KeyCopies:
+        """All copies of a key. Unlike a read, this repairs nothing."""
+        properties = self._buckets.properties(key.bucket_type, key.bucket)
+        return await self._node.reports.copies(encode_key(key), properties)

@@ -1,0 +1,41 @@
+"""The JSON of reports, and the types of fields that several of them have.
+
+A report is a struct. Its JSON, its schema in `/openapi.json` and the check of what a node sent all
+follow from the struct and its docstring. A new field needs a default, since older nodes lack it.
+"""
+
+import json
+from typing import Annotated
+
+from msgspec import Meta, Struct, to_builtins
+
+from dynamo.core.ids import Key
+
+Whole = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Amount = Annotated[float, Meta(ge=0, le=1e18)]
+"""Numbers that peers send have bounds, so that sums and ratios of them are finite."""
+
+Digest = Annotated[str, Meta(pattern="^[0-9a-f]+$")]
+OpinionName = Annotated[str, Meta(extra_json_schema={"enum": ["up", "suspect", "down"]})]
+
+Name = tuple[str, str, str]
+"""Bucket type, bucket and key; bytes that are not UTF-8 are surrogates."""
+
+
+class KeyName(Struct, frozen=True):
+    """A key. Bytes that are not UTF-8 are lone surrogates."""
+
+    bucket_type: str
+    bucket: str
+    key: str
+
+
+def name_of(key: Key) -> Name:
+    """The parts of a key as text."""
+    bucket_type, bucket, name = (part.decode("utf-8", "surrogateescape") for part in key)
+    return bucket_type, bucket, name
+
+
+def encode_report(report: object) -> bytes:
+    """A report as JSON in ASCII; bytes become base64. msgspec's encoder refuses surrogates."""
+    return json.dumps(to_builtins(report), separators=(",", ":")).encode()

@@ -1,0 +1,160 @@
+"""Reports of what one node holds: hints, tombstones, and its copy of a key."""
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec import Struct
+
+from dynamo.core.codec import decode_siblings, decode_value, encode_context
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.fields import Amount, Digest, KeyName, Whole
+
+
+class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
+    """The hints that a node keeps for another.
+
+    Attributes:
+        hints: how many writes.
+        oldest_age_s: null while the oldest is being repaired.
+        reachable: whether the node that keeps them reaches the other.
+        removed: the other was removed, so its hints go to the new replicas.
+    """
+
+    target: NodeId
+    hints: Whole
+    size_bytes: Whole = 0
+    oldest_age_s: Amount | None = None
+    reachable: bool = False
+    removed: bool = False
+
+
+class Hints(Struct, frozen=True, kw_only=True):
+    """The hints of one node."""
+
+    node: NodeId
+    hints: Sequence[KeptHints]
+
+
+class HintsWaited(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
+    """How a wait for hints ended; `for` counts those that are left by the node they wait for.
+
+    Attributes:
+        waited_for: hints that were held when it began.
+        held: those of them that are still held.
+    """
+
+    node: NodeId
+    waited_for: Whole
+    held: Whole
+    targets: Mapping[NodeId, Whole]
+
+
+class WaitingKeys(Struct, frozen=True, kw_only=True):
+    """Deleted keys that are kept for the same reason.
+
+    Attributes:
+        keys: some of them.
+    """
+
+    reason: str
+    count: Whole
+    keys: Sequence[KeyName]
+
+
+class Expired(Struct, frozen=True, kw_only=True, rename={"size_bytes": "bytes"}):
+    """The expired keys on one node that are not collected yet.
+
+    Attributes:
+        obstacle: why none can be collected; empty if they only wait for their turn.
+    """
+
+    keys: Whole = 0
+    size_bytes: Whole = 0
+    obstacle: str = ""
+
+
+class Tombstones(Struct, frozen=True, kw_only=True):
+    """The deleted and expired keys that one node holds.
+
+    Attributes:
+        held: its tombstones.
+        owned: those of them that this node has to collect.
+        oldest_ms: since when the oldest of these waits.
+        settling_s_max: the longest that collecting one takes if nothing delays it.
+        waits: why the owned ones wait, the most frequent reason first.
+    """
+
+    node: NodeId
+    held: Whole
+    owned: Whole
+    oldest_ms: int | None
+    settling_s_max: Amount
+    waits: Sequence[WaitingKeys]
+    expired: Expired = Expired()
+
+
+class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"}):
+    """A value of a key.
+
+    Attributes:
+        dot: the write that made it: actor and counter.
+        deleted: a tombstone.
+        modified_at_ms: the wall clock of its coordinator.
+    """
+
+    dot: str
+    deleted: bool
+    content_type: str
+    body: bytes
+    modified_at_ms: int
+
+
+class _Copy(Struct, frozen=True, kw_only=True):
+    held: bool = False
+    digest: Digest | None = None
+    context: bytes | None = None
+    values: Sequence[HeldValue] = ()
+
+
+class HeldHint(_Copy, frozen=True, kw_only=True, rename={"target": "for"}):
+    """A copy that is kept for another node."""
+
+    target: NodeId
+
+
+class Held(_Copy, frozen=True, kw_only=True):
+    """The asked node's own copy of a key, and its hints for it.
+
+    Attributes:
+        held: whether it has a copy.
+        digest: equal digests are equal copies.
+    """
+
+    hints: Sequence[HeldHint]
+
+
+def held_of(own: bytes | None, hints: Mapping[NodeId, bytes]) -> Held:
+    """The report of the stored states of a key."""
+    kept = [HeldHint(target=target, **_copy(state)) for target, state in hints.items()]
+    return Held(hints=kept) if own is None else Held(hints=kept, **_copy(own))
+
+
+def _copy(encoded: bytes) -> dict[str, Any]:
+    state = decode_siblings(encoded)
+    return {
+        "held": True,
+        "digest": hashlib.blake2b(encoded, digest_size=16).hexdigest(),
+        "context": encode_context(state.context()),
+        "values": [
+            HeldValue(
+                dot=f"{dot.actor.hex()}:{dot.counter}",
+                deleted=value.deleted,
+                content_type=value.content_type,
+                body=value.body,
+                modified_at_ms=value.modified_at_ms,
+            )
+            for dot, data in state.dots()
+            for value in [decode_value(data)]
+        ],
+    }

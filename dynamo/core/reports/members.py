@@ -1,0 +1,137 @@
+"""Reports of the members, and of where partitions and keys live, as one node knows it."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from dynamo.core.cluster.membership import MemberState
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.fields import Amount, OpinionName, Whole
+
+_STATES = {"enum": [state.name.lower() for state in MemberState]}
+
+
+class Member(Struct, frozen=True, kw_only=True):
+    """One member, as the asked node sees it.
+
+    Attributes:
+        incarnation: rises with each change of its record.
+        rpc: where its peers reach it.
+        http: where it serves HTTP.
+        zone: replicas of a key are spread over zones.
+        weight: its share of the data, relative to the weights of others.
+        tokens: the number of partitions that it owns.
+        phi: how certain the asked node is that it is down (phi-accrual).
+        duplicate: where a second process runs under the same node_id.
+    """
+
+    node: NodeId
+    state: Annotated[str, Meta(extra_json_schema=_STATES)]
+    incarnation: Whole = 0
+    rpc: str
+    http: str
+    zone: str
+    weight: Whole = 1
+    tokens: Whole
+    opinion: OpinionName
+    phi: Amount = 0
+    duplicate: str | None = None
+
+
+class Members(Struct, frozen=True, kw_only=True):
+    """The members of the cluster, also those that were removed.
+
+    Attributes:
+        node: the asked node.
+        level: of the cluster; null from version 0.1.0.
+    """
+
+    node: NodeId
+    cluster: str
+    level: int | None = None
+    members: Sequence[Member]
+
+    @property
+    def present(self) -> list[Member]:
+        """Those that are not removed."""
+        return [member for member in self.members if member.state != "removed"]
+
+
+class NodeLoad(Struct, frozen=True, kw_only=True):
+    """The share of one node.
+
+    Attributes:
+        partitions: of how many it is the first primary.
+        replicas: of how many it is a primary.
+    """
+
+    partitions: Whole
+    replicas: Whole
+
+
+class RingTable(Struct, frozen=True, kw_only=True):
+    """The owner of each partition.
+
+    Attributes:
+        n_val: the number of replicas that `loads` is for.
+        owners: the first primary of each partition.
+    """
+
+    partitions: Whole
+    n_val: Whole
+    owners: Sequence[NodeId]
+    loads: Mapping[NodeId, NodeLoad]
+
+
+class Holder(Struct, frozen=True, kw_only=True):
+    """A node in a preference list.
+
+    Attributes:
+        http: where it serves HTTP.
+        opinion: what the asked node thinks of it.
+    """
+
+    node: NodeId
+    http: str | None
+    opinion: OpinionName
+
+
+class Place(Struct, frozen=True, kw_only=True):
+    """Where a key lives.
+
+    Attributes:
+        primaries: the nodes that hold it, in order.
+        stand_ins: the nodes that replace unreachable primaries, in order.
+    """
+
+    partition: Whole
+    n_val: Whole = 0
+    primaries: Sequence[Holder]
+    stand_ins: Sequence[Holder]
+
+
+class Rights(Struct, frozen=True, kw_only=True):
+    """What the caller may do. Whoever reaches the port may do everything.
+
+    Attributes:
+        authentication: nobody is identified.
+        may_write: data, settings of buckets, and the members.
+    """
+
+    authentication: Literal["none"] = "none"
+    may_read: bool = True
+    may_write: bool = True
+
+
+def ring_table_of(ring: Ring, n: int) -> RingTable:
+    """The owners of a ring, and the loads of its nodes with n replicas."""
+    owners = ring.owners()
+    owned = Counter(owners)
+    loads = {
+        node: NodeLoad(partitions=owned[node], replicas=replicas)
+        for node, replicas in ring.loads(n).items()
+    }
+    return RingTable(partitions=ring.partitions, n_val=n, owners=owners, loads=loads)

@@ -1,0 +1,118 @@
+"""Makes the reports about this node alone, which its operator and its peers ask for."""
+
+from collections.abc import Callable, Mapping
+
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.reports.fields import KeyName, name_of
+from dynamo.core.reports.holdings import Expired, Hints, KeptHints, Tombstones, WaitingKeys
+from dynamo.core.reports.key_copies import Excerpt, excerpt_of
+from dynamo.core.reports.vitals import RECENT_MIN, Vitals
+from dynamo.node.maintenance import Maintenance
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.links import Links
+from dynamo.node.reports.recorder import Recorder
+from dynamo.node.stores import Stores
+
+
+class OwnReports:
+    """The reports about this node."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        links: Links,
+        stores: Stores,
+        maintenance: Maintenance,
+        recorder: Recorder,
+        clock_s: Callable[[], float],
+        wall_ms: Callable[[], int],
+        *,
+        is_serving: Callable[[], bool],
+    ) -> None:
+        self._view = view
+        self._links = links
+        self._stores = stores
+        self._maintenance = maintenance
+        self._recorder = recorder
+        self._clock_s = clock_s
+        self._wall_ms = wall_ms
+        self._is_serving = is_serving
+
+    def vitals(self) -> Vitals:
+        """What the verdict needs to know of this node."""
+        recorder, trees = self._recorder, self._stores.trees
+        minute, minute_s = recorder.counted(60)
+        repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
+        return Vitals(
+            unreached=sorted(self._view.peers() - self._view.reachable),
+            recent=recorder.counted(60 * RECENT_MIN)[0],
+            requests_s=round(minute.requests / minute_s, 2),
+            latencies=recorder.latencies(),
+            held_bytes=int(recorder.read("store_bytes")),
+            room_bytes=int(recorder.read("store_free_bytes")),
+            stalled_s=recorder.stalled_s(),
+            hints=self.hints().hints,
+            refills=self._stores.refill.nodes_left > 0,
+            is_empty=not (trees.ns() or trees.unloaded()),
+            keys_repaired=int(sum(map(recorder.read, repairs))),
+            pacing_rate=round(recorder.read("pacing_rate")),
+            serves=self._is_serving(),
+            duplicates=self.duplicates(),
+            expired=self._expired(),
+            clock_error_s=abs(recorder.read("clock_offset_seconds")),
+        )
+
+    def duplicates(self) -> Mapping[NodeId, str]:
+        """The names that it saw used by a second process, with that one's address."""
+        return self._links.instances.duplicates(self._clock_s())
+
+    def hints(self) -> Hints:
+        """The hints that it keeps, by target."""
+        view, store = self._view, self._stores.hints
+        kept = [
+            KeptHints(
+                target=target,
+                hints=held.hints,
+                size_bytes=held.size_bytes,
+                oldest_age_s=self._oldest_age_s(target),
+                reachable=target in view.reachable,
+                removed=view.is_removed(target),
+            )
+            for target in sorted(store.targets())
+            for held in [store.held_for(target)]
+        ]
+        return Hints(node=view.me, hints=kept)
+
+    def _oldest_age_s(self, target: NodeId) -> float | None:
+        rows = self._stores.hints.rows(target, 0, 1)
+        return max(self._wall_ms() - rows[0].hinted_at_ms, 0) / 1000 if rows else None
+
+    def tombstones(self) -> Tombstones:
+        """The deleted and expired keys that it holds, and why they are not collected yet."""
+        found = self._maintenance.tombstones.report()
+        return Tombstones(
+            node=self._view.me,
+            held=found.held,
+            owned=found.owned,
+            oldest_ms=found.oldest_ms,
+            settling_s_max=round(found.settling_s_max, 1),
+            waits=[
+                WaitingKeys(
+                    reason=wait.reason,
+                    count=wait.count,
+                    keys=[KeyName(*name_of(key)) for key in wait.keys],
+                )
+                for wait in found.waits
+            ],
+            expired=self._expired(),
+        )
+
+    def _expired(self) -> Expired:
+        return Expired(**self._maintenance.expired.waiting._asdict())
+
+    def excerpts(self, key: bytes) -> list[Excerpt]:
+        """Its copy of an encoded key, and its hints for it."""
+        decode_key(key)  # a peer may send anything
+        own, hints = self._stores.of(key)
+        states = [(None, own), *hints.items()]
+        return [excerpt_of(state, target) for target, state in states if state]

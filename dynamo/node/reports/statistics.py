@@ -1,0 +1,117 @@
+"""All figures of a node, and the report of them that has the names of Riak's `/stats`."""
+
+import os
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final
+
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.figures import Figure, named
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.links import Links
+from dynamo.node.reports.last_minute import LastMinute
+from dynamo.node.reports.machine import machine_figures
+from dynamo.node.reports.recorder import Recorder
+from dynamo.node.stats import Stats
+from dynamo.version import VERSION
+
+RIAK_VERSION = "3.0.16"
+"""The Riak release with this interface. Clients choose features by it."""
+
+_RECENT: Final = frozenset(
+    {"vnode_gets", "vnode_puts", "read_repairs", "node_get_fsm_rejected", "node_put_fsm_rejected"}
+)
+"""Counts that `/stats` also shows for the last minute. The node itself counts the last minute of
+the requests that it coordinates."""
+
+_NOTHING_HERE: Final = dict.fromkeys(
+    (
+        "index_fsm_active",
+        "pbc_active",
+        "pbc_connects",
+        "pbc_connects_total",
+        "postcommit_fail",
+        "precommit_fail",
+        "skipped_read_repairs",
+        "skipped_read_repairs_total",
+        "vnode_counter_update",
+        "vnode_counter_update_total",
+        "vnode_index_reads",
+        "vnode_index_reads_total",
+        "vnode_index_writes",
+        "vnode_index_writes_total",
+        "vnode_map_update",
+        "vnode_map_update_total",
+        "vnode_set_update",
+        "vnode_set_update_total",
+    ),
+    0,
+)
+"""Riak's figures for what does not exist here, so that charts show 0 instead of a gap."""
+
+_VERSIONS: Final = {
+    "riak_api_version": RIAK_VERSION,
+    "riak_core_version": RIAK_VERSION,
+    "riak_kv_version": RIAK_VERSION,
+    "dynamo_version": VERSION,
+    **{f"{name}_version": version(name) for name in ("aiohttp", "httptools", "lmdb")},
+    "python_version": sys.version.partition(" ")[0],
+}
+
+
+class Statistics:
+    """The figures of a node's parts and of its doors.
+
+    Attributes:
+        figures: all of them.
+        last_minute: must be told to look at least once a second.
+    """
+
+    def __init__(
+        self, view: ClusterView, links: Links, stats: Stats, recorder: Recorder, data_dir: Path
+    ) -> None:
+        self.figures: list[Figure] = []
+        self.last_minute = LastMinute((), _RECENT)
+        self._view = view
+        self._links = links
+        self._stats = stats
+        self._recorder = recorder
+        self._data_dir = data_dir
+        self._owned: tuple[Ring, str] | None = None
+
+    def add(self, figures: Sequence[Figure]) -> None:
+        """Add figures, before the node serves."""
+        self.figures += figures
+        self.last_minute = LastMinute(self.figures, _RECENT)
+        self._recorder.watch(figures)
+
+    def read(self) -> dict[str, object]:
+        """All figures now, by their names in `/stats`."""
+        view = self._view
+        return {
+            **_NOTHING_HERE,
+            **named(self.figures),
+            **self._stats.recent_counts(),
+            **self.last_minute.counted(),
+            **machine_figures(self._data_dir),
+            **_VERSIONS,
+            "os_pid": os.getpid(),
+            "nodename": view.me,
+            "ring_members": [holder.node_id for holder in view.membership.holders()],
+            "connected_nodes": sorted(self._links.peers.connected),
+            "ring_creation_size": view.ring.partitions,
+            "ring_ownership": self._ownership(),
+            "storage_backend": "lmdb",
+        }
+
+    def _ownership(self) -> str:
+        """The number of partitions of each owner, as an Erlang term; computed once per ring."""
+        ring = self._view.ring
+        if self._owned is None or self._owned[0] is not ring:
+            owned = sorted(Counter(ring.owners()).items())
+            terms = ",".join(f"{{'{node}',{partitions}}}" for node, partitions in owned)
+            self._owned = (ring, f"[{terms}]")
+        return self._owned[1]

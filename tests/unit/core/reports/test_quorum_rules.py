@@ -1,0 +1,84 @@
+"""The verdict foretells which requests fail, now and after the next failure."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.quorum import ReadTally, Verdict, WriteTally
+from dynamo.core.reports.evidence import Evidence
+from dynamo.core.reports.quorum_rules import Outlook
+from dynamo.core.reports.verdict import judge
+from tests.unit.core.reports.situations import needing, replicas_of, situation
+
+USUAL = {needing(3, 2): ["type default"]}
+
+
+def test_one_of_three_down_cannot_wait_because_the_next_failure_stops_all_requests():
+    verdict = judge(situation(3, down=["n3"]))
+    assert (verdict.tone, verdict.presses, verdict.can_wait[:2]) == ("warn", True, "No")
+    assert "all reads and writes" in verdict.next_failure
+
+
+def test_one_of_four_down_can_wait_because_a_stand_in_is_left():
+    verdict = judge(situation(4, down=["n3"]))
+    assert (verdict.presses, "still meet" in verdict.next_failure) == (False, True)
+
+
+def test_requests_that_must_fail_are_told_before_any_was_sent():
+    quorums = USUAL | {needing(3, 3, 3): ["type strict"]}
+    verdict = judge(situation(4, down=["n3"], quorums=quorums))
+    assert verdict.tone == "bad"
+    assert "some reads and writes" in verdict.clients
+    assert "strict" in verdict.clients
+    assert "type default" not in verdict.clients
+
+
+def test_a_node_that_refills_takes_writes_and_counts_for_no_read():
+    now = Outlook(Evidence(situation(3, down=["n3"], n2={"refills": True}))).now
+    assert ("all reads" in now, "writes" in now) == (True, False)
+
+
+def test_a_full_node_answers_reads_and_takes_no_write():
+    now = Outlook(Evidence(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
+    assert ("all writes" in now, "reads" in now) == (True, False)
+
+
+def test_a_node_that_is_cut_off_one_way_is_named():
+    assert "at n2" in judge(situation(3, n2={"unreached": ["n1", "n3"]})).clients
+
+
+def failing(names, down, refilling, quorums):
+    """By the real tallies: for reads and for writes, whether each partition fails."""
+    found = {"reads": [], "writes": []}
+    for primaries in replicas_of(names, quorums.read.n)[: len(names)]:
+        live = [node for node in primaries if node not in down]
+        spare = [node for node in names if node not in {*down, *primaries}]
+        asked = live + spare[: (len(primaries) - len(live)) * quorums.read.sloppy]
+        read, write = ReadTally(quorums.read), WriteTally(quorums.write)
+        for node in asked:
+            read.asked(primary=node in live)
+            write.asked(primary=node in live)
+        for node in asked:
+            answer = read.failed if node in refilling else read.found
+            answer(primary=True) if node in live else read.missing(primary=False)
+            write.stored(primary=node in live)
+        found["reads"].append(read.verdict is not Verdict.MET)
+        found["writes"].append(write.verdict is not Verdict.MET)
+    return found
+
+
+@given(data=st.data(), count=st.integers(1, 6), n=st.integers(1, 4), sloppy=st.booleans())
+def test_the_outlook_agrees_with_the_tallies_of_requests(data, count, n, sloppy):
+    names = [f"n{i + 1}" for i in range(count)]
+    down = data.draw(st.sets(st.sampled_from(names))) - {"n1"}
+    refilling = data.draw(st.sets(st.sampled_from(names), max_size=2))
+    quorums = needing(n, data.draw(st.integers(1, n)), data.draw(st.integers(0, n)), sloppy=sloppy)
+    vitals = {node: {"refills": True} for node in refilling}
+    now = situation(count, down=sorted(down), ns=(n,), quorums={quorums: ["t"]}, **vitals)
+    outlook = Outlook(Evidence(now))
+    present = failing(names, down, refilling, quorums)
+    futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
+    for said, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
+        for kind in ("reads", "writes"):
+            fails = [fails for case in cases for fails in case[kind]]
+            assert (kind in said) == any(fails)
+            assert all(fails) or not (kind in said and said.startswith("all"))
