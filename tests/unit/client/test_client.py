@@ -327,9 +327,12 @@ async def test_idempotent_requests_go_to_the_next_endpoint_after_any_failure(
             lambda client: client.bucket("b").set_properties({"r": 1}),
             lambda client: client.bucket("b").reset_properties(),
         ]
-        for change in changes:
-            async with Client([deaf.url, good.url], timeout_s=0.2) as client:
+
+        async def make(change):
+            async with Client([deaf.url, good.url], timeout_s=2) as client:
                 await change(client)
+
+        await asyncio.gather(*map(make, changes))  # so the silence is waited out only once
     assert len(deaf.requests) == len(good.requests) == 4
 
 
