@@ -2,6 +2,7 @@
 
 from dynamo.api.expiry import dormant_ttls
 from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.errors import QuorumError
 from dynamo.node.node import Node
 
 
@@ -19,6 +20,14 @@ class Cluster:
         self.removal = node.removal
         self._view = node.view
         self._upgrade = node.upgrade
+
+    def explain(self, error: QuorumError) -> None:
+        """Give the error its reason if the quorum is larger than the cluster: no retry helps."""
+        if (members := len(self._view.peers()) + 1) < error.needed:
+            error.reason = (
+                f"this needs {error.needed} nodes, and the cluster has {members}:"
+                " add nodes, or lower the bucket's n_val"
+            )
 
     async def check_upgrade(self) -> UpgradeStatus:
         """What an upgrade would meet now. Changes nothing."""

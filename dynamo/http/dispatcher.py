@@ -11,7 +11,7 @@ from functools import partial
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.figures import Count, Figure, Gauge
-from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded
+from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, failed, reply_to
 from dynamo.http.flow.compression import Compressor
@@ -166,6 +166,8 @@ class Dispatcher:
             log.error("a handler failed", exc_info=error, extra={"method": method})
             self._failures += 1
             return failed(method, text(500, "internal error\n"), None)
+        if isinstance(error, QuorumError):
+            self._api.cluster.explain(error)
         reply = reply_to(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused += 1

@@ -62,7 +62,9 @@ async def test_a_fragment_is_no_part_of_a_path(talk):
 
 async def test_a_write_that_too_few_replicas_can_take_is_refused(talk):
     told = await talk.put("/types/two/buckets/b/keys/k?pw=2")
-    assert (told.status, told.text) == (503, "PW-value unsatisfied: 1/2\n")
+    riaks, reason = told.text.splitlines()
+    assert (told.status, riaks) == (503, "PW-value unsatisfied: 1/2")
+    assert "n_val" in reason
     assert told.headers["retry-after"] == "1"
     assert (told.headers["x-dynamo-acks"], told.headers["x-dynamo-definite"]) == ("0", "true")
     assert (await talk.get(K)).status == 404
