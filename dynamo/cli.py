@@ -36,6 +36,7 @@ _DECLARED_IN = {
     "buckets": "dynamo.commands.buckets:buckets",
     "chaos": "dynamo.commands.chaos:chaos",
     "cluster": "dynamo.commands.cluster:cluster",
+    "compact": "dynamo.commands.compact:compact",
     "config": "dynamo.commands.samples:config",
     "delete": "dynamo.commands.key_commands:delete",
     "get": "dynamo.commands.key_commands:get",

@@ -36,6 +36,12 @@ BUCKET_SETTINGS: Final = "bucket_types"
 STATE_BYTES_MAX: Final = 60 * 2**20
 """The most data of one key that fits into a message between nodes."""
 
+MAP_BYTES_UNLIMITED: Final = 2**46
+"""The highest `map_bytes_max`, which stands for the size of the disk."""
+
+MAP_BYTES_MIN_UNLIMITED: Final = 64 * 2**30
+"""The least address space that a store without a limit takes."""
+
 WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})
 """Hosts that a node can listen on, but nobody can connect to."""
 
@@ -242,8 +248,7 @@ class NodeConfig:
             `dynamo cluster change` ("ask"), for example to let it replace another node.
         durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
             operating system has it, so it survives the end of the process, but not of the machine.
-        map_bytes_max: the largest size of the store on disk, in bytes. The file is sparse and
-            grows.
+        map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
         queued_bytes_max: bytes of writes that may wait for the disk; further writes are refused. At
             least `object_bytes_max`. While half of it is free, a write of any size is accepted.
         heartbeat_interval_s: seconds between heartbeats to each peer.
@@ -297,7 +302,7 @@ class NodeConfig:
     weight: _Weight = 1
     join: _Join = "auto"
     durability: _Durability = "fsync"
-    map_bytes_max: _Bytes = 64 * 2**30
+    map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
     heartbeat_interval_s: _Seconds = 0.5
     gossip_interval_s: _Seconds = 0.5

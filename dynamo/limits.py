@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.config import NodeConfig
+from dynamo.config import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
 from dynamo.errors import StartupError
 from dynamo.open_files import FILES_WANTED, raise_limit
 
@@ -27,10 +27,12 @@ def require_enough(config: NodeConfig) -> None:
             f"the process may open only {files} files; allow {FILES_WANTED}"
             " (ulimit -n, LimitNOFILE in systemd)"
         )
-    if (space_bytes := _below(resource.RLIMIT_AS, config.map_bytes_max + 1)) is not None:
+    is_unlimited = config.map_bytes_max == MAP_BYTES_UNLIMITED
+    map_bytes = MAP_BYTES_MIN_UNLIMITED if is_unlimited else config.map_bytes_max
+    if (space_bytes := _below(resource.RLIMIT_AS, map_bytes + 1)) is not None:
         raise StartupError(
             f"the process may use only {space_bytes} bytes of address space, and the store maps"
-            f" [node] map_bytes_max ({config.map_bytes_max}) into it; lower that setting, or lift"
+            f" {map_bytes} into it; lower [node] map_bytes_max, or lift"
             " the limit (ulimit -v, LimitAS in systemd)"
         )
     if not _can_start(THREADS_MIN):

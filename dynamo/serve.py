@@ -31,6 +31,7 @@ from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
 from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
 from dynamo.storage.disk import reserve
+from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
@@ -132,7 +133,8 @@ def _warn_of_network(store: Path) -> None:
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:
     mark_unreadable(store)
     log.critical(
-        "a page of the store cannot be read; the next start reads all of it first",
+        "a page of the store cannot be read: the disk has failed, or is a full Btrfs; the next"
+        " start reads all of the store first",
         extra={"file": store / DATA_FILE},
     )
     drain_log()
@@ -244,6 +246,7 @@ async def _node(settings: Settings, directory: DataDirectory) -> Node:
             rng=random.Random(),
             wall_ms=_wall_clock(settings.node.clock_offset_s),
             stopwatch_s=time.perf_counter,
+            backup=read_backup(directory.path),
         )
     except BaseException:
         await engine.close()

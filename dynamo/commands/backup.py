@@ -3,14 +3,15 @@
 The copy is a directory of the same kind, so a node or `dynamo up` can start on it. It is detached
 from its original, so both can run.
 
-Snapshots of all stores are taken before the first is copied. Otherwise a key could be deleted and
-forgotten between two copies. One copy would then have the value and the other no tombstone, and the
-deleted value would return.
+Snapshots of all stores are taken before the first is copied, so that they belong together
+(`core/backups.py`) however long the copying takes.
 """
 
 import os
 import shutil
+import subprocess
 import sys
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -26,15 +27,18 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
+from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
-from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, LOCK_FILE
+from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
+from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, LOCK_FILE, held_for_reading
 from dynamo.storage.disk.files import flush, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached, encoded
-from dynamo.storage.disk.lmdb_check import DATA_FILE, require_whole
+from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, doubt_of, require_whole
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
 
 
 def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> None:
@@ -52,6 +56,10 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
     is_cluster = (source / MARKER).exists()
     if not is_cluster and not (source / FORMAT_FILE).exists():
         raise StorageError(f"{source} is neither a node's data directory nor a local cluster's")
+    if any(is_own_pid_in_use(source / node / ENGINE) for node in _nodes_in(source)):
+        options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
+        # A child has another process id.
+        sys.exit(subprocess.call([sys.executable, "-m", "dynamo", "backup", *map(str, options)]))
     try:
         copy.mkdir(exist_ok=True)
         if os.listdir(copy):
@@ -81,25 +89,34 @@ def _empty(directory: Path) -> None:
         shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
 
 
+def _nodes_in(source: Path) -> list[Path]:
+    """The data directories that have data, relative to `source`."""
+    nodes = [Path(home, DATA) for home in _homes_in(source)] or [Path()]
+    return [node for node in nodes if (source / node / FORMAT_FILE).exists()]
+
+
+def _homes_in(source: Path) -> list[str]:
+    """The directories of the nodes of a local cluster."""
+    settings = source.glob("n*/node.toml") if (source / MARKER).exists() else ()
+    return [path.parent.name for path in settings]
+
+
 def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compact: bool) -> None:
-    nodes = [Path()]
-    if is_cluster:
-        homes = [path.parent.name for path in source.glob("n*/node.toml")]
-        for home in homes:  # also nodes without data, because `dynamo up` counts the directories
-            (copy / home).mkdir()
-        nodes = [Path(home, DATA) for home in homes]
+    for home in _homes_in(source):  # also those without data, because `dynamo up` counts them
+        (copy / home).mkdir()
+    in_doubt = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
+    made_at_ms = time.time_ns() // 1_000_000
     with ExitStack() as held:
-        stores = {
-            node: held.enter_context(Snapshot(source / node / ENGINE, compact=compact))
-            for node in nodes
-            if (source / node / FORMAT_FILE).exists()
-        }
-        _copy_nodes(source, copy, stores, console)
-    for node in stores:  # copying does not notice a truncated store
+        stores = {node: _snapshot(source / node, held, compact=compact) for node in in_doubt}
+        _copy_nodes(source, copy, stores, console, made_at_ms)
+    for node, doubt in in_doubt.items():  # copying notices no damage
+        damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
             require_whole(copy / node / ENGINE)
         except StartupError as error:
-            raise StorageError(f"the store in {source / node / ENGINE} is damaged") from error
+            raise damaged from error
+        if doubt and damage_of(copy / node / ENGINE / DATA_FILE):
+            raise damaged
     if is_cluster:  # the marker last: `dynamo up` refuses a directory without it
         history = [HISTORY] if (source / HISTORY).exists() else []
         _copy_files(source, copy, [*history, SHARED, MARKER])
@@ -108,8 +125,22 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     sync_directory(copy.parent)
 
 
+def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:
+    """The store of a data directory now, for as long as `held` lasts."""
+    is_read_only = not os.access(node / ENGINE, os.W_OK)
+    if is_read_only:
+        try:
+            held.enter_context(held_for_reading(node))
+        except BlockingIOError as error:
+            raise StorageError(
+                f"{node} is read-only here and its node runs, which would overwrite what is being"
+                " copied; mount it read-write and run as the node's user, or stop the node"
+            ) from error
+    return held.enter_context(Snapshot(node / ENGINE, compact=compact, is_idle=is_read_only))
+
+
 def _copy_nodes(
-    source: Path, copy: Path, stores: Mapping[Path, Snapshot], console: Console
+    source: Path, copy: Path, stores: Mapping[Path, Snapshot], console: Console, made_at_ms: int
 ) -> None:
     """Copy data directories. `stores` has their paths relative to `source`."""
     bytes_max = sum(store.bytes_max for store in stores.values())
@@ -128,9 +159,12 @@ def _copy_nodes(
                 _write(copy / node / ENGINE / name, [content])
             lineage = detached(LineageFile(source / node).read(), os.urandom(ID_BYTES))
             _write(copy / node / LINEAGE_FILE, [encoded(lineage)])
+            backup = Backup(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
+            _write(copy / node / BACKUP_FILE, [encode_backup(backup)])
             # The format file last: a node refuses a directory without it.
-            names = {entry.name for entry in (source / node).iterdir() if entry.is_file()}
-            copied = sorted(names - {LOCK_FILE, LINEAGE_FILE}, key=FORMAT_FILE.__eq__)
+            files = [path for path in (source / node).iterdir() if path.suffix != ".new"]
+            names = {file.name for file in files if file.is_file()}
+            copied = sorted(names - {LOCK_FILE, LINEAGE_FILE, BACKUP_FILE}, key=FORMAT_FILE.__eq__)
             _copy_files(source / node, copy / node, copied)
 
 

@@ -3,6 +3,7 @@
     data/
       format.json   the format's version, and the cluster, node and partitions that the data is of
       lineage.json  tells this directory from copies of it
+      backup.json   only in a backup: of when it is
       lock          locked (flock) while a process uses the directory
       engine/       the storage engine's own files
 
@@ -15,7 +16,7 @@ import json
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +26,7 @@ from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk import reserve
-from dynamo.storage.disk.files import sync_directory, write_durably
+from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory, write_durably
 from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.migration import move_hints
 
@@ -45,6 +46,12 @@ FORMAT_FILE: Final = "format.json"
 _FORMAT_FILE_NEW: Final = f"{FORMAT_FILE}.new"
 LOCK_FILE: Final = "lock"
 ENGINE: Final = "engine"
+
+_SETTINGS: Final = {
+    "cluster": "[cluster] name",
+    "node": "[node] node_id",
+    "partitions": "[cluster] partitions",
+}
 
 # Files that may be in a directory without a format file: those of a first start that was cut off,
 # and that of a new ext file system which is mounted as the data directory.
@@ -162,6 +169,20 @@ def held(path: Path) -> Iterator[None]:
         os.close(lock)
 
 
+@contextmanager
+def held_for_reading(path: Path) -> Iterator[None]:
+    """The same as `held` on a read-only mount. Other readers may hold the directory too.
+
+    Raises:
+        BlockingIOError: a node uses it, perhaps through another mount.
+    """
+    with ExitStack() as opened:
+        with suppress(FileNotFoundError):  # of a backup, on which no node has run
+            lock = opened.enter_context((path / LOCK_FILE).open("rb"))
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        yield
+
+
 def _make_directory(path: Path) -> None:
     if path.is_dir():
         return
@@ -187,16 +208,25 @@ def _lock(path: Path) -> int:
     lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # Written before it is cut, so that a full disk has room for it.
-        os.ftruncate(lock, os.pwrite(lock, b"%d\n" % os.getpid(), 0))
+        _name_holder(lock)
     except BlockingIOError as error:
         holder = os.pread(lock, 32, 0).decode("ascii", "replace").strip()
         os.close(lock)
-        raise StartupError(f"{path} is in use by another process ({holder})") from error
+        raise StartupError(
+            f"{path} is in use by another process ({holder}); stop that first"
+        ) from error
     except OSError:
         os.close(lock)
         raise
     return lock
+
+
+def _name_holder(lock: int) -> None:
+    try:
+        os.ftruncate(lock, os.pwrite(lock, b"%d\n" % os.getpid(), 0))
+    except OSError as error:
+        if error.errno not in NO_ROOM_CODES:  # a node starts on a full disk
+            raise
 
 
 def _found_format(path: Path, owner: dict[str, object]) -> int | None:
@@ -223,7 +253,9 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
     for name, ours in owner.items():
         if found.get(name) != ours:
             raise StartupError(
-                f"{path} belongs to {name} {found.get(name)!r}, and this node has {name} {ours!r}"
+                f"{path} belongs to {name} {found.get(name)!r}, and this node has {name} {ours!r}:"
+                f" set {_SETTINGS[name]} to {found.get(name)!r} again or, if the directory holds"
+                " nothing that you need, delete it or give an empty data_dir"
             )
     return int(version)
 
@@ -238,4 +270,8 @@ def _obstacle(path: Path, error: OSError) -> str:
     if isinstance(error, FileExistsError | NotADirectoryError):
         return f"{path} cannot be a data directory: {error.filename} is not a directory"
     where = "" if error.filename in (None, str(path)) else f" at {error.filename}"
-    return f"{path} cannot be used as a data directory{where}: {error.strerror}"
+    remedy = "free some space" if error.errno in NO_ROOM_CODES else "give this user write access"
+    return (
+        f"{path} cannot be used as a data directory{where}: {error.strerror}; {remedy}, or change"
+        " [node] data_dir"
+    )

@@ -40,6 +40,9 @@ REMEDY: Final = (
     " or with a copy made by `dynamo backup`"
 )
 
+TABLES_MAX: Final = len(Table) + 2
+"""With the log's mark, and one more while `migration.py` moves hints."""
+
 _IN_USE: Final = "in-use"
 _UNREADABLE: Final = b"unreadable\n"
 _MARKED_S_MAX: Final = 1.0  # from reading the clock to writing the file
@@ -63,7 +66,7 @@ def mark_unreadable(store: Path) -> None:
     """This process ends because it cannot read the store."""
     mark = store / _IN_USE
     # In place, as there may be no room for another block.
-    with mark.open("r+b" if mark.exists() else "wb") as file:
+    with suppress(OSError), mark.open("r+b" if mark.exists() else "wb") as file:
         file.write(_UNREADABLE)
         file.truncate()
 
@@ -80,7 +83,7 @@ def require_whole(store: Path) -> None:
     Raises:
         StartupError: it is damaged.
     """
-    doubt = _doubt(store)
+    doubt = doubt_of(store)
     if doubt is None:
         return
     data = store / DATA_FILE
@@ -88,7 +91,7 @@ def require_whole(store: Path) -> None:
         "reading the store through before it is used",
         extra={"why": doubt, "file": data, "bytes": data.stat().st_size},
     )
-    damage = _damage(data)
+    damage = damage_of(data)
     if damage is None and _is_short(store) and _is_cut_off(store):
         damage = "it ends within a value"
     if damage is not None:
@@ -96,7 +99,7 @@ def require_whole(store: Path) -> None:
     mark_unused(store)
 
 
-def _doubt(store: Path) -> str | None:
+def doubt_of(store: Path) -> str | None:
     """Why the store may be damaged; None if there is no reason."""
     if not (store / DATA_FILE).exists():
         return None
@@ -114,21 +117,21 @@ def _doubt(store: Path) -> str | None:
 
 def _is_short(store: Path) -> bool:
     try:
-        with _opened(store) as env:
+        with opened_alone(store) as env:
             pages = env.info()["last_pgno"] + 1
             return (store / DATA_FILE).stat().st_size < pages * env.stat()["psize"]
     except lmdb.Error:  # whoever opens the store next reports it
         return False
 
 
-def _opened(store: Path) -> lmdb.Environment:
-    tables_max = len(Table) + 2  # the log's mark, and one more while `migration.py` moves hints
+def opened_alone(store: Path) -> lmdb.Environment:
+    """A store for reading, which no process may write meanwhile."""
     return lmdb.open(
-        str(store), map_size=0, max_dbs=tables_max, readonly=True, create=False, lock=False
+        str(store), map_size=0, max_dbs=TABLES_MAX, readonly=True, create=False, lock=False
     )
 
 
-def _damage(data: Path) -> str | None:
+def damage_of(data: Path) -> str | None:
     """What is wrong with the file; None if it is whole."""
     offset = 0
     try:
@@ -162,7 +165,8 @@ def _is_cut_off(store: Path) -> bool:
     """Whether a value ends beyond the end of the file; `verify` checks only where values begin.
 
     To read such a value ends the process, so a process of its own reads them all. It is forked,
-    which is safe because this one has no other threads yet; `spawn` would leave a process behind.
+    which is safe because the other threads only write output, and the child writes none. `spawn`
+    would leave a process behind.
     """
     reader = multiprocessing.get_context("fork").Process(target=_read_values, args=(store,))
     reader.start()
@@ -172,7 +176,7 @@ def _is_cut_off(store: Path) -> bool:
 
 def _read_values(store: Path) -> None:
     faulthandler.disable()  # its end is the answer, not a fault to report
-    with _opened(store) as env, env.begin() as transaction:
+    with opened_alone(store) as env, env.begin() as transaction:
         for name in transaction.cursor().iternext(values=False):
             table = env.open_db(name, transaction, create=False)
             for _ in transaction.cursor(table):

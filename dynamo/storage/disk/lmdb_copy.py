@@ -2,7 +2,8 @@
 
 A reader of LMDB registers in the lock file beside the data, and until it is done, the writer reuses
 no page of the state that it reads. So the copy is of one moment. The writer goes on, and its file
-grows by what it writes meanwhile.
+grows by what it writes meanwhile. On a read-only mount a reader cannot register, so there must be
+no writer.
 
 The copy comes through a pipe. LMDB holds the writer's lock while it writes the first two pages, and
 a pipe takes them at once, however slow the disk is that the copy is written to.
@@ -15,7 +16,7 @@ until the mark has moved. Otherwise both are taken again.
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -23,14 +24,24 @@ from typing import Final, Self
 import lmdb
 
 from dynamo.errors import Corrupted, StorageError
-from dynamo.storage.disk.lmdb_check import DATA_FILE
+from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
 from dynamo.storage.disk.lmdb_files import reserve_lock
+from dynamo.storage.disk.lmdb_room import pages_bytes
 from dynamo.storage.disk.lmdb_store import read_mark
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
-from dynamo.storage.disk.log.log_files import read_log
+from dynamo.storage.disk.log.log_files import LOG_FILES, read_log
 
 _CHUNK_BYTES: Final = 2**18
 _ATTEMPTS_MAX: Final = 100
+_OTHER_BYTES: Final = 2**20  # LMDB's own pages, and what a writer changes while a copy begins
+
+
+def compact_bytes(env: lmdb.Environment) -> int:
+    """The size of a copy of a store without its unused pages, and a little more."""
+    with env.begin() as reading:
+        names = [*reading.cursor().iternext(values=False)]
+        tables = [env.open_db(name, reading, create=False) for name in names]
+        return pages_bytes(reading, tables) + _OTHER_BYTES
 
 
 class Snapshot:
@@ -38,15 +49,17 @@ class Snapshot:
 
     Attributes:
         bytes_max: the copy is not larger than this.
+        changed_at_ms: the last write that it may have.
         log: the content of the copy's log files, by name.
     """
 
-    def __init__(self, store: Path, *, compact: bool) -> None:
+    def __init__(self, store: Path, *, compact: bool, is_idle: bool = False) -> None:
         """Begin to read the state of this moment.
 
         Args:
             store: the directory of a store that exists.
             compact: leave out unused pages, which takes longer.
+            is_idle: the caller keeps writers away, so nothing is written here, not even a lock.
 
         Raises:
             StorageError: the store cannot be read.
@@ -56,13 +69,23 @@ class Snapshot:
         self.log: dict[str, bytes] = {}
         try:
             with ExitStack() as opened:
-                reserve_lock(store)
-                # Size 0: the map is as large as the writer's.
+                if not is_idle:
+                    reserve_lock(store)
                 self._env = opened.enter_context(
-                    lmdb.open(str(store), map_size=0, max_dbs=1, readonly=True, create=False)
+                    lmdb.open(
+                        str(store),
+                        map_size=0,  # as large as the writer's
+                        max_dbs=TABLES_MAX,
+                        readonly=True,
+                        create=False,
+                        lock=not is_idle,
+                    )
                 )
                 opened.enter_context(self._take(compact=compact))
                 self.bytes_max = (store / DATA_FILE).stat().st_size
+                if compact:
+                    self.bytes_max = min(self.bytes_max, compact_bytes(self._env))
+                self.changed_at_ms = _changed_at_ms(store)
                 self._opened = opened.pop_all()
         except (lmdb.Error, OSError) as error:
             raise StorageError(f"the store in {store} cannot be opened: {error}") from error
@@ -133,3 +156,11 @@ class Snapshot:
             self._failure = error
         finally:
             os.close(write_end)
+
+
+def _changed_at_ms(store: Path) -> int:
+    changed_at_ns = 0
+    for name in (*LOG_FILES, DATA_FILE):  # the log first: it is removed after LMDB has its writes
+        with suppress(FileNotFoundError):
+            changed_at_ns = max(changed_at_ns, (store / name).stat().st_mtime_ns)
+    return changed_at_ns // 1_000_000

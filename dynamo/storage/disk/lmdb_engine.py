@@ -18,6 +18,7 @@ from typing import Final, Literal
 
 import lmdb
 
+from dynamo.config import MAP_BYTES_UNLIMITED
 from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.storage.commits import Commit, CommitQueue
 from dynamo.storage.disk.lmdb_check import REMEDY
@@ -57,7 +58,7 @@ class LmdbEngine:
         path: Path,
         *,
         durability: Durability = "fsync",
-        map_bytes_max: int = 64 * 2**30,
+        map_bytes_max: int = MAP_BYTES_UNLIMITED,
         queued_bytes_max: int = 64 * 2**20,
         log_limits: LogLimits = _LOG_LIMITS,
     ) -> None:
@@ -68,8 +69,7 @@ class LmdbEngine:
         Args:
             path: the directory; the caller has locked it.
             durability: when `on_commit` is called.
-            map_bytes_max: the most that the store may hold. It takes this much address space, but
-                only as much of the disk as it uses.
+            map_bytes_max: the most that the store may hold.
             queued_bytes_max: the most that may wait for the disk.
             log_limits: when the log is written to LMDB.
 

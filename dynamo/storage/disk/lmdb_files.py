@@ -1,7 +1,11 @@
 """Makes the files of an LMDB store so that a full disk does no harm, now or later."""
 
-import errno
+import fcntl
+import os
 import shutil
+import struct
+import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,10 +18,15 @@ from dynamo.storage.engine import Table
 MARK_TABLE: Final = b"log"
 """The table of the log's mark, which the engine's users do not see."""
 
-_LOCK_FILE: Final = "lock.mdb"
+LOCK_FILE: Final = "lock.mdb"
+COMPACTED_FILE: Final = "compacted.mdb"
+
 _LOCK_BYTES: Final = 8192  # of LMDB's usual 126 readers
 _NEW: Final = "new"
 _NEW_BYTES_MAX: Final = 2**16
+
+_SET_FLAGS: Final = 0x40086602  # FS_IOC_SETFLAGS of linux/fs.h
+_NO_COPY_ON_WRITE: Final = 0x00800000  # FS_NOCOW_FL
 
 
 def create_store(path: Path) -> None:
@@ -49,16 +58,30 @@ def create_store(path: Path) -> None:
 def reserve_lock(path: Path) -> None:
     """Give the lock file its full size.
 
-    LMDB maps it and writes to the map. If the disk has no room for a page then, the process ends.
+    LMDB maps it, and each read writes to the map. If the disk has no room for a page then, the
+    process ends. Btrfs needs room for every write, unless it is told so while the file is empty.
 
     Raises:
-        OSError: the disk has no room for it.
+        OSError: the disk has no room for it, or it may not be written.
+    """
+    with (path / LOCK_FILE).open("ab") as file:
+        if file.tell() == 0 and sys.platform == "linux":
+            with suppress(OSError):  # other file systems do not know the flag
+                fcntl.ioctl(file, _SET_FLAGS, struct.pack("i", _NO_COPY_ON_WRITE))
+        file.write(bytes(max(_LOCK_BYTES - file.tell(), 0)))
+
+
+def is_own_pid_in_use(path: Path) -> bool:
+    """Whether a process of another container has the store open, and has the id of this one.
+
+    LMDB tells processes apart by their ids: each locks that byte of the lock file. One that closes
+    the store also ends the reads of its namesake. This process must not have the store open.
     """
     try:
-        with (path / _LOCK_FILE).open("ab") as file:
-            missing = _LOCK_BYTES - file.tell()
-            if missing > 0:
-                file.write(bytes(missing))
-    except OSError as error:
-        if error.errno != errno.EROFS:  # on a read-only disk LMDB needs no lock
-            raise
+        with (path / LOCK_FILE).open("rb") as file:
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, os.getpid())
+    except BlockingIOError:
+        return True
+    except OSError:  # whoever opens the store next reports it
+        pass
+    return False

@@ -8,14 +8,18 @@ count for a reservation: a backup may hold them, and a large value needs adjacen
 """
 
 import ctypes
+import mmap
 import os
 import resource
+import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import lmdb
 
+from dynamo.config import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.errors import NoRoom
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_ROOM_CODES
@@ -36,6 +40,30 @@ _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 _fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
 if _fallocate is not None:
     _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long)
+
+
+def map_bytes(store: Path, bytes_max: int) -> int:
+    """The address space to take for a store, beyond which it cannot grow while it is open.
+
+    Without a limit that is twice the size of the disk, which may be enlarged meanwhile, or less if
+    the process would have less than as much again left.
+    """
+    if bytes_max < MAP_BYTES_UNLIMITED:
+        return bytes_max
+    size_bytes = min(2 * shutil.disk_usage(store).total, bytes_max)
+    while size_bytes > MAP_BYTES_MIN_UNLIMITED:
+        with suppress(OSError), mmap.mmap(-1, 2 * size_bytes, mmap.MAP_PRIVATE, prot=0):
+            return size_bytes
+        size_bytes //= 2
+    return MAP_BYTES_MIN_UNLIMITED
+
+
+def pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Database"]) -> int:
+    """The size of the pages that some tables take."""
+    return sum(
+        stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
+        for stat in map(transaction.stat, tables)
+    )
 
 
 class Room:

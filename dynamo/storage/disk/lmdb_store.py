@@ -16,8 +16,8 @@ import lmdb
 from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
 from dynamo.storage.disk.files import NO_ROOM_CODES
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
-from dynamo.storage.disk.lmdb_files import MARK_TABLE, create_store, reserve_lock
-from dynamo.storage.disk.lmdb_room import Room
+from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_store, reserve_lock
+from dynamo.storage.disk.lmdb_room import Room, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.records import seal, unseal
 
@@ -90,10 +90,11 @@ class LmdbStore:
         with ExitStack() as opened:
             mark_in_use(path)
             opened.callback(mark_unused, path)
+            (path / COMPACTED_FILE).unlink(missing_ok=True)  # of a compaction that was killed
             reserve_lock(path)
             self._env = lmdb.open(
                 str(path),
-                map_size=map_bytes_max,
+                map_size=map_bytes(path, map_bytes_max),
                 max_dbs=len(Table) + 1,
                 sync=sync,
                 readahead=False,  # keys are hashed, so the page behind is seldom read next
@@ -186,10 +187,7 @@ class LmdbStore:
         self.room.measure(used_bytes)
 
     def _used_bytes(self, transaction: lmdb.Transaction) -> int:
-        return sum(
-            stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
-            for stat in map(transaction.stat, self._tables.values())
-        )
+        return pages_bytes(transaction, self._tables.values())
 
     def _is_no_room(self, error: Exception) -> bool:
         """Whether the disk only had no room: nothing was lost, and a smaller batch may fit.

@@ -16,6 +16,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import reserve_lock
+from dynamo.storage.disk.lmdb_room import map_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import hint_place, prefix_of, unseal_row
 from dynamo.storage.records import place_of, seal, unseal
@@ -45,7 +46,8 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
     mark_in_use(store)
     try:
         reserve_lock(store)
-        with lmdb.open(str(store), map_size=map_bytes_max, max_dbs=len(Table) + 1) as env:
+        map_size = map_bytes(store, map_bytes_max)
+        with lmdb.open(str(store), map_size=map_size, max_dbs=len(Table) + 1) as env:
             try:
                 move = _Move(env, Ring(partitions).partition_of)
             except lmdb.NotFoundError:  # the old table is gone: an earlier start moved all

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ from click.testing import CliRunner, Result
 
 from dynamo.cli import main
 from dynamo.core.ids import NodeId
+from dynamo.errors import StartupError
+from dynamo.storage.disk.backup_file import BACKUP_FILE, read_backup
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Put, Table
@@ -72,3 +75,17 @@ def test_nothing_is_left_of_a_copy_that_fails(
     failed = backup(tmp_path / "copy", "--data-dir", node)
     assert (failed.exit_code, failed.output.count("\n")) == (1, 1)
     assert os.listdir(tmp_path / "copy") == []
+
+
+def test_a_backup_says_when_it_was_made_and_when_its_data_last_changed(tmp_path, node):
+    os.utime(node / "engine" / "data.mdb", (1000, 1000))
+    (node / "lineage.json.new").touch()
+    assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0
+    made = read_backup(tmp_path / "copy")
+    assert made.changed_at_ms == 1_000_000
+    assert made.made_at_ms == pytest.approx(time.time() * 1000, abs=60_000)
+    assert not list((tmp_path / "copy").glob("*.new"))
+    assert read_backup(node) is None
+    (tmp_path / "copy" / BACKUP_FILE).write_text("{")
+    with pytest.raises(StartupError, match=BACKUP_FILE):
+        read_backup(tmp_path / "copy")

@@ -3,8 +3,10 @@
 import asyncio
 import fcntl
 import os
+import shutil
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -245,4 +247,13 @@ async def test_an_emptied_store_counts_its_free_pages_as_room(tmp_path):
     engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=2**22)
     assert engine.size[:2] == empty[:2]
     assert engine.size.unused_bytes >= empty.room_bytes
+    await engine.close()
+
+
+async def test_without_a_limit_a_store_may_fill_a_large_disk(tmp_path, monkeypatch):
+    disk = SimpleNamespace(total=2**40, f_bavail=2**28, f_frsize=2**12)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr(os, "fstatvfs", lambda _: disk)
+    engine = LmdbEngine(tmp_path)
+    assert engine.size.room_bytes == pytest.approx(2**40, rel=0.001)
     await engine.close()

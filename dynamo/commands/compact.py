@@ -1,0 +1,46 @@
+"""`dynamo compact`: gives the unused space in the store of a stopped node back to the disk."""
+
+from pathlib import Path
+
+import click
+from rich.filesize import decimal
+
+from dynamo.errors import StartupError, StorageError
+from dynamo.local.cluster_directory import DATA, MARKER
+from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, held
+from dynamo.storage.disk.lmdb_check import DATA_FILE
+from dynamo.storage.disk.lmdb_compact import compact_store
+
+
+@click.command(
+    epilog="\b\nExamples:\n  dynamo compact --data-dir /var/lib/dynamo/n1"
+    "\n  dynamo compact --data-dir dynamo-data"
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    required=True,
+    help="The `data_dir` of one node, or the directory of `dynamo up`.",
+)
+def compact(data_dir: Path) -> None:
+    """Shrink the store of a stopped node.
+
+    A node uses the space of deleted and moved keys again, but its file never gets smaller. This
+    rewrites the file, and needs free space for the data that is left. It is safe to interrupt.
+    """
+    homes = sorted(data_dir.glob(f"n*/{DATA}")) if (data_dir / MARKER).exists() else [data_dir]
+    nodes = [node for node in homes if (node / FORMAT_FILE).exists()]
+    if not nodes:
+        raise StorageError(f"{data_dir} has no data of a node; give a node's data_dir")
+    for node in nodes:
+        data = node / ENGINE / DATA_FILE
+        try:
+            with held(node):
+                before_bytes = data.stat().st_size
+                compact_store(data.parent)
+                after_bytes = data.stat().st_size
+        except OSError as error:
+            raise StorageError(f"cannot compact {data}: {error.strerror}") from error
+        except StartupError as error:
+            raise StorageError(f"cannot compact: {error}") from error
+        click.echo(f"compacted {node}: {decimal(before_bytes)} before, {decimal(after_bytes)} now")

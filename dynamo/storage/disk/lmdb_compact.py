@@ -1,0 +1,68 @@
+"""Replaces the file of an LMDB store by a copy without unused pages.
+
+The copy has the same mark, so a log that a crash has left still belongs to it. It is read through
+before it takes the place of the original, in one rename.
+"""
+
+import os
+import shutil
+import stat
+import sys
+from pathlib import Path
+
+import lmdb
+from rich.filesize import decimal
+
+from dynamo.errors import StorageError
+from dynamo.storage.disk.files import flush, sync_directory
+from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, opened_alone, require_whole
+from dynamo.storage.disk.lmdb_copy import compact_bytes
+from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
+
+
+def compact_store(store: Path) -> None:
+    """Compact a store that no node has open. After an error it is as before.
+
+    Raises:
+        StartupError: it is damaged.
+        StorageError, OSError: it cannot be read, or the copy cannot be written.
+    """
+    data, new = store / DATA_FILE, store / COMPACTED_FILE
+
+    def say_unreadable() -> None:
+        new.unlink(missing_ok=True)
+        sys.stderr.write(f"Error: a page of {data} cannot be read\n")
+        sys.stderr.flush()
+
+    require_whole(store)
+    new.unlink(missing_ok=True)
+    try:
+        with last_words(say_unreadable):
+            _copy(store, new)
+        if (damage := damage_of(new)) is not None:
+            raise StorageError(f"{data} is left as it is, because its copy is damaged: {damage}")
+        new.replace(data)
+    finally:
+        new.unlink(missing_ok=True)
+    # A backup may still read the old file. The lock file that it uses is of that one.
+    (store / LOCK_FILE).unlink(missing_ok=True)
+    sync_directory(store)
+
+
+def _copy(store: Path, new: Path) -> None:
+    old = (store / DATA_FILE).stat()
+    try:
+        with opened_alone(store) as env, new.open("xb") as file:
+            needed_bytes, free_bytes = compact_bytes(env), shutil.disk_usage(store).free
+            if needed_bytes > free_bytes:
+                raise StorageError(
+                    f"compacting {store} needs {decimal(needed_bytes)} of free space, and the disk"
+                    f" has {decimal(free_bytes)}; free some, or compact a copy on another disk"
+                )
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)  # root may do this for a node's user
+            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+            env.copyfd(file.fileno(), compact=True)
+            flush(file.fileno())
+    except lmdb.Error as error:
+        raise StorageError(f"cannot compact {store}: {error}") from error

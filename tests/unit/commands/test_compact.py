@@ -1,0 +1,63 @@
+"""`dynamo compact`: a smaller file with the same data, or the file as it was."""
+
+import os
+import shutil
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.storage.disk.directory import DataDirectory, held
+from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.log.logged_store import LogLimits
+from dynamo.storage.engine import Delete, Put, Table
+from tests.unit.storage.engines import NO_LOG, committed
+
+OBJECTS = Table.OBJECTS
+
+
+def compact(path):
+    return CliRunner().invoke(main, ["compact", "--data-dir", str(path)])
+
+
+@pytest.fixture
+async def node(tmp_path):
+    """A data directory from which most data was deleted."""
+    directory = DataDirectory(tmp_path / "node", cluster="shop", node_id="a", partitions=64)
+    engine = LmdbEngine(directory.engine_path, log_limits=NO_LOG)
+    await committed(engine, Put(OBJECTS, b"gone", bytes(5 * 10**6)), Put(OBJECTS, b"kept", b"v"))
+    await committed(engine, Delete(OBJECTS, b"gone"))
+    await engine.close()
+    directory.close()
+    return directory.path
+
+
+async def test_the_file_shrinks_and_a_log_that_a_crash_left_still_belongs_to_it(tmp_path, node):
+    engine = LmdbEngine(node / "engine", log_limits=LogLimits(2**21, 1000, rest_s=3600))
+    await committed(engine, Put(OBJECTS, b"logged", b"w"))
+    crashed = shutil.copytree(node, tmp_path / "crashed", ignore=shutil.ignore_patterns("in-use"))
+    await engine.close()
+    data = crashed / "engine" / "data.mdb"
+    data.chmod(0o600)
+    assert b"logged" not in data.read_bytes()
+    assert compact(crashed).exit_code == 0
+    assert (data.stat().st_size < 100_000, data.stat().st_mode & 0o777) == (True, 0o600)
+    engine = LmdbEngine(data.parent)
+    assert engine.scan(OBJECTS, b"", None, 5) == [(b"kept", b"v"), (b"logged", b"w")]
+    await engine.close()
+
+
+@pytest.mark.parametrize("cause", ["in use", "free space", "damaged", "no data"])
+def test_a_refusal_names_its_cause_and_changes_nothing(node, monkeypatch, cause):
+    data = node / "engine" / "data.mdb"
+    if cause == "free space":
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
+    if cause == "damaged":
+        os.truncate(data, 3 * 4096)
+    before = data.read_bytes(), sorted(os.listdir(data.parent))
+    with held(node if cause == "in use" else node.parent):
+        refused = compact(data.parent if cause == "no data" else node)
+    assert refused.exit_code == 1
+    assert cause in refused.output.splitlines()[-1]
+    assert (data.read_bytes(), sorted(os.listdir(data.parent))) == before
