@@ -14,10 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import click
-from click.core import ParameterSource
 
-from dynamo.bench.options import NODES_VARIABLE, FiniteRange, blames_variable
-from dynamo.bench.options import asks_nodes as _asks_nodes
+from dynamo.bench.options import NODES_VARIABLE, blames_variable
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 
@@ -39,11 +37,15 @@ _DECLARED_IN = {
     "compact": "dynamo.commands.compact:compact",
     "config": "dynamo.commands.samples:config",
     "delete": "dynamo.commands.key_commands:delete",
+    "divergence": "dynamo.commands.divergence:divergence",
     "get": "dynamo.commands.key_commands:get",
+    "hints": "dynamo.commands.hints:hints",
     "keys": "dynamo.commands.buckets:keys",
     "locate": "dynamo.commands.key_commands:locate",
     "put": "dynamo.commands.key_commands:put",
     "remove": "dynamo.commands.remove:remove",
+    "status": "dynamo.commands.status:status",
+    "tombstones": "dynamo.commands.tombstones:tombstones",
     "touch": "dynamo.commands.key_commands:touch",
 }
 """Commands that are declared beside their code. Each module is imported when its command runs."""
@@ -253,102 +255,6 @@ def detach(data_dir: Path) -> None:
     from dynamo.commands.detach import detach as run
 
     run(data_dir, _console())
-
-
-# -- using a cluster -----------------------------------------------------------------------------
-
-
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-
-
-@main.command(epilog=_examples("dynamo status", "dynamo status --node http://10.0.0.1:8098 --json"))
-@_asks_nodes
-@_as_json
-def status(urls: list[str], as_json: bool) -> None:
-    """Show the nodes of a cluster, whether they are reachable, and how full their hint stores are.
-
-    Asks every node which others it can reach, and how many hints it had to refuse.
-    """
-    from dynamo.commands.operate import status as ask
-
-    raise SystemExit(asyncio.run(ask(urls, _console(), as_json=as_json)))
-
-
-@main.group(
-    invoke_without_command=True,
-    epilog=_examples("dynamo hints", "dynamo hints wait --timeout-s 300"),
-)
-@_asks_nodes
-@_as_json
-@click.pass_context
-def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
-    """Show the hints that nodes hold for other nodes.
-
-    Asks every node. A write that cannot reach a node is kept as a hint on another until it returns.
-    """
-    from dynamo.commands.operate import hints as ask
-
-    if ctx.invoked_subcommand is None:
-        raise SystemExit(asyncio.run(ask(urls, _console(), as_json=as_json)))
-    if as_json or ctx.get_parameter_source("urls") is ParameterSource.COMMANDLINE:
-        raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
-
-
-@hints.command(epilog=_examples("dynamo hints wait", "dynamo hints wait --timeout-s 300"))
-@_asks_nodes
-@click.option(
-    "--timeout-s",
-    type=FiniteRange(min=0.001, max=3600),
-    default=60.0,
-    show_default=True,
-    help="Seconds to wait.",
-)
-def wait(urls: list[str], timeout_s: float) -> None:
-    """Wait until all current hints are delivered.
-
-    The exit status is 5 if some are left after the timeout, or a node does not answer.
-    """
-    from dynamo.commands.operate import wait_for_hints as ask
-
-    raise SystemExit(asyncio.run(ask(urls, _console(), timeout_s=timeout_s)))
-
-
-@main.command(epilog=_examples("dynamo divergence", "dynamo divergence --keys 0"))
-@_asks_nodes
-@click.option(
-    "--keys",
-    "keys_max",
-    type=click.IntRange(0, 1000),
-    default=20,
-    show_default=True,
-    help="The most keys to list.",
-)
-@_as_json
-def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
-    """Show whether the replicas of every partition are equal.
-
-    One node compares the replicas of all others. The exit status is 0 if all replicas answer and
-    are equal, else 5.
-    """
-    from dynamo.commands.operate import DIVERGENCE_S_MAX
-    from dynamo.commands.operate import divergence as ask
-
-    work = ask(urls, _console(), keys_max=keys_max, timeout_s=DIVERGENCE_S_MAX, as_json=as_json)
-    raise SystemExit(asyncio.run(work))
-
-
-@main.command(epilog=_examples("dynamo tombstones", "dynamo tombstones --json"))
-@_asks_nodes
-@_as_json
-def tombstones(urls: list[str], as_json: bool) -> None:
-    """Show how many deleted keys are kept, and why.
-
-    A deleted key is forgotten when every replica has the deletion and nothing can bring the value
-    back. For each key, one node takes care of this; all nodes are asked.
-    """
-    from dynamo.commands.operate import tombstones as ask
-
-    raise SystemExit(asyncio.run(ask(urls, _console(), as_json=as_json)))
 
 
 def _console(*, stderr: bool = False, fitted: bool = False) -> "Console":

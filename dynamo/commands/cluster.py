@@ -142,7 +142,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 @click.option(
     "--wait-s",
     type=FiniteRange(min=0),
-    help="Wait at most so long until nothing moves, joins or leaves; exit with 5 otherwise.",
+    help="Wait at most so long until nothing moves, joins, leaves or refills; else exit with 5.",
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
@@ -153,7 +153,7 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
         print_json(answer)
     else:
         print_status(now)
-    if wait_s is not None and not now.is_settled:
+    if wait_s is not None and not _is_settled(now):
         raise SystemExit(Exit.UNSETTLED)
 
 
@@ -183,9 +183,13 @@ async def _when_settled(client: Client, wait_s: float) -> JsonObject:
     until_s = clock_s() + wait_s
     while True:
         answer = await client.cluster()
-        if clock_s() >= until_s or checked(answer, MoveStatus).is_settled:
+        if clock_s() >= until_s or _is_settled(checked(answer, MoveStatus)):
             return answer
         await asyncio.sleep(POLL_S)
+
+
+def _is_settled(now: MoveStatus) -> bool:
+    return now.is_settled and not any(node.refills for node in now.nodes)
 
 
 def _command(urls: Sequence[str], *arguments: str) -> str:

@@ -5,7 +5,7 @@ from typing import Final
 
 from rich.filesize import decimal
 
-from dynamo.commands.printing import table_of
+from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
 from dynamo.terminal import plain_console
 
@@ -27,10 +27,11 @@ def print_preview(preview: Preview, commit: str) -> None:
 def print_status(status: MoveStatus) -> None:
     """Print how far a move is, and what needs an operator."""
     notes = [
-        ("waits", f"for {wait.node} with {wait.partitions} partitions: it {wait.reason}")
+        ("waits", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
         for wait in status.waits
+        for held_up in [f" with {wait.partitions} partitions"]
     ]
-    if status.waits:
+    if any(wait.reason == "does not answer" for wait in status.waits):
         notes.append(("", "if a node will never return: dynamo cluster change --dead NODE"))
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
@@ -73,22 +74,24 @@ def _in_state(status: MoveStatus, state: State) -> list[str]:
 
 
 def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
-    table = table_of("node", "state", "zone", "weight", "copies", "then", "data then", "room now")
+    sizes = ("replicas now", "replicas after", "data after", "free space")
+    table = table_of("node", "state", "zone", "weight", *sizes)
     for node in nodes:
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
-        zone = _shown(node.zone)
-        table.add_row(node.node, node.state, zone, *numbers, decimal(node.bytes_then), room)
+        zone = printable(node.zone)
+        table.add_row(node.node, _state(node), zone, *numbers, decimal(node.bytes_then), room)
     console = plain_console()
     console.print(headline)
     console.print(table)
     for label, note in (*_zones(nodes), *notes):
-        console.print(_shown(f"{label:<12}  {note}"))
+        console.print(printable(f"{label:<12}  {note}"))
 
 
-def _shown(text: str) -> str:
-    """A text with its control characters escaped, so that a terminal does not obey them."""
-    return text if text.isprintable() else repr(text)[1:-1]
+def _state(node: NodeShare) -> str:
+    if node.bytes_now is None and node.state in ("member", "leaving"):
+        return f"{node.state}, no answer"
+    return f"{node.state}, refilling" if node.refills else node.state
 
 
 def _zones(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
@@ -97,5 +100,5 @@ def _zones(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
     for zone in zones if len(zones) > 1 else ():
         now = sum(node.copies_now for node in nodes if node.zone == zone)
         then = sum(node.copies_then for node in nodes if node.zone == zone)
-        lines.append((f"zone {zone}" if zone else "no zone", f"{now} copies, then {then}"))
+        lines.append((f"zone {zone}" if zone else "no zone", f"{now} replicas now, {then} after"))
     return lines

@@ -18,11 +18,17 @@ class Exit(IntEnum):
     SIBLINGS = 3
     NOT_FOUND = 4
     UNSETTLED = 5
+    BAD = 6
 
 
 def table_of(*columns: str) -> Table:
     """A table without borders."""
     return Table(*columns, box=None, pad_edge=False)
+
+
+def printable(text: str) -> str:
+    """A text with control characters and surrogates escaped, so that a terminal only shows it."""
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 def print_receipt(console: Console, receipt: Receipt) -> None:

@@ -132,6 +132,14 @@ async def test_a_cluster_is_settled_if_nothing_more_happens_by_itself(node, surv
     assert (await run(node, "status --wait-s 0")).exit_code == exit_code
 
 
+async def test_a_cluster_is_not_settled_while_a_node_refills(node):
+    now = status_of(surveyed(FOUR))
+    nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
+    answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
+    done = await run(node, "status --wait-s 0")
+    assert (done.exit_code, "refilling" in done.stdout) == (Exit.UNSETTLED, True)
+
+
 async def test_a_wait_ends_with_the_move(node, monkeypatch):
     monkeypatch.setattr(cluster, "POLL_S", 0.001)
     answers(node, STATUS, status_of(surveyed(LEAVING)))

@@ -1,0 +1,120 @@
+"""`dynamo hints`: shows the writes that nodes keep for others, and waits for their delivery."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import click
+import msgspec
+from click.core import ParameterSource
+
+from dynamo.bench.options import FiniteRange, asks_nodes
+from dynamo.client.reports import checked
+from dynamo.commands import key_options as options
+from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
+from dynamo.commands.printing import Exit, print_json, table_of
+from dynamo.core.reports.holdings import Hints
+from dynamo.errors import DynamoError
+from dynamo.terminal import plain_console
+
+OLD_AGE_S_MAX: Final = 2.8
+"""The age of an answer of version 0.1.0: it collects one for up to 1 s, and shares it for 1.8 s."""
+
+_Each = dict[str, Hints | None]
+
+
+@click.group(
+    invoke_without_command=True,
+    epilog=options.examples("dynamo hints", "dynamo hints wait --timeout-s 300"),
+)
+@asks_nodes
+@options.as_json
+@click.pass_context
+def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
+    """Show the hints that nodes hold for other nodes.
+
+    A write that cannot reach a node is kept as a hint on another until it returns.
+    """
+    if ctx.invoked_subcommand is not None:
+        if as_json or ctx.get_parameter_source("urls") is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
+        return
+    each = asyncio.run(_ask(urls))
+    if as_json:
+        print_json(msgspec.to_builtins({node: of and of.hints for node, of in each.items()}))
+    else:
+        _print(each)
+
+
+async def _ask(urls: Sequence[str]) -> _Each:
+    async with one_node(urls) as asked:
+        return checked(await asked.each("hints"), _Each)
+
+
+def _print(each: _Each) -> None:
+    table = table_of("held by", "for", "hints", "bytes", "oldest", "target is")
+    for node, of in each.items():
+        for row in () if of is None else of.hints:
+            oldest = "?" if row.oldest_age_s is None else f"{row.oldest_age_s:.0f} s"
+            opinion = "removed" if row.removed else "up" if row.reachable else "down"
+            table.add_row(node, row.target, str(row.hints), str(row.size_bytes), oldest, opinion)
+    silent = [node for node, of in each.items() if of is None]
+    none = "the nodes that answer hold no hints" if silent else "no hints are held"
+    plain_console().print(table if table.row_count else none)
+    warn_of_silence(silent)
+
+
+@hints.command(epilog=options.examples("dynamo hints wait", "dynamo hints wait --timeout-s 300"))
+@asks_nodes
+@click.option(
+    "--timeout-s",
+    type=FiniteRange(min=0.001, max=3600),
+    default=60.0,
+    show_default=True,
+    help="Seconds to wait.",
+)
+def wait(urls: list[str], timeout_s: float) -> None:
+    """Wait until all current hints are delivered.
+
+    The exit status is 5 if some are left after the timeout, or a node does not answer.
+    """
+    left = asyncio.run(_wait(urls, timeout_s))
+    if held := [
+        f"{node} holds {count} for {target}"
+        for node, counts in left.items()
+        for target, count in (counts or {}).items()
+    ]:
+        click.echo(f"hints are left: {', '.join(held)}", err=True)
+    warn_of_silence([node for node, counts in left.items() if counts is None])
+    if left:
+        raise SystemExit(Exit.UNSETTLED)
+    click.echo("all hints are delivered")
+
+
+async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, Mapping[str, int] | None]:
+    """The nodes that are not done, with their hints by target; None if they do not answer.
+
+    A node is done with a target once it was seen without hints for it. Later ones do not count.
+    """
+    clock_s = asyncio.get_running_loop().time
+    began_s = clock_s()
+    async with one_node(urls) as asked:
+        each: _Each = {member.node: None for member in asked.members.present}
+    pending: dict[str, dict[str, int]] = {}
+    while True:
+        try:
+            async with one_node(urls) as asked:
+                if asked.is_old:
+                    await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
+                each = checked(await asked.client.each("hints"), _Each)
+        except DynamoError:  # it may be restarting
+            each = dict.fromkeys(each)
+        for node, of in each.items():
+            if of is not None:
+                now = {row.target: row.hints for row in of.hints if row.hints}
+                pending[node] = {t: now[t] for t in pending.get(node, now) if t in now}
+        left = {n: of and pending[n] for n, of in each.items() if pending.get(n) != {}}
+        left_s = began_s + timeout_s - clock_s()
+        if not left or left_s <= 0:
+            return left
+        await asyncio.sleep(min(POLL_S, left_s))

@@ -1,0 +1,65 @@
+"""How commands learn about a cluster: they ask one node, which asks its peers.
+
+They never dial the addresses that members advertise. From here such an address may lead nowhere,
+or to another node: every machine has a 127.0.0.1:8098.
+"""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final, Literal, NamedTuple
+
+import click
+
+from dynamo.client.answers import JsonObject
+from dynamo.client.client import Client
+from dynamo.client.reports import members_of
+from dynamo.core.reports.members import Members
+from dynamo.errors import DynamoError
+
+PING_S_MAX: Final = 2.0
+ANSWER_S_MAX: Final = 4.0
+POLL_S: Final = 0.5
+
+
+class OneNode(NamedTuple):
+    """The node that is asked, and the members that it knows."""
+
+    client: Client
+    members: Members
+
+    @property
+    def is_old(self) -> bool:
+        """Whether it runs version 0.1.0, which shares its reports of hints and tombstones."""
+        return self.members.level is None
+
+    async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
+        """A report of each member, or None. A node that does not serve gives only its own."""
+        try:
+            return await self.client.each(report)
+        except DynamoError as error:
+            own = await getattr(self.client, report)()
+            click.echo(f"{self.members.node} could not ask the other nodes: {error}", err=True)
+            return {one.node: None for one in self.members.present} | {self.members.node: own}
+
+
+@asynccontextmanager
+async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
+    """The first of some nodes that serves, or else any that answers.
+
+    Raises:
+        DynamoError: none answers.
+    """
+    for url in urls if len(urls) > 1 else ():
+        with suppress(DynamoError):
+            async with Client([url], timeout_s=PING_S_MAX) as client:
+                await client.ping()
+            urls = [url]
+            break
+    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+        yield OneNode(client, await members_of(client))
+
+
+def warn_of_silence(nodes: Sequence[str]) -> None:
+    """Say that a report lacks the parts of some nodes."""
+    if nodes:
+        click.echo(f"no answer from {', '.join(nodes)}: what is held there is not known", err=True)

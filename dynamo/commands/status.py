@@ -1,0 +1,208 @@
+"""`dynamo status`: the nodes of a cluster, and the verdict on it."""
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import click
+import msgspec
+from rich.filesize import decimal
+
+from dynamo.bench.options import FiniteRange, asks_nodes
+from dynamo.client.reports import HintRoom, checked
+from dynamo.commands import key_options as options
+from dynamo.commands.one_node import POLL_S, one_node
+from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.evidence import Tone
+from dynamo.core.reports.members import Member, Members
+from dynamo.core.reports.verdict import Health, Verdict
+from dynamo.core.reports.vitals import NodeHealth, Vitals
+from dynamo.core.reports.wording import listed, many
+from dynamo.errors import DynamoError
+from dynamo.terminal import plain_console
+
+_EXITS: Final = {Tone.OK: Exit.DONE, Tone.WARN: Exit.UNSETTLED, Tone.BAD: Exit.BAD}
+_COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")
+_UNKNOWN: Final = "?"
+
+
+class _Seen(NamedTuple):
+    """What one node tells. It has no `health` while it starts or stops."""
+
+    members: Members
+    health: Health | None
+    hint_rooms: Mapping[NodeId, HintRoom | None]
+
+    @property
+    def exit(self) -> Exit:
+        return Exit.UNSETTLED if self.health is None else _EXITS[self.health.verdict.tone]
+
+    @property
+    def vitals(self) -> dict[NodeId, Vitals]:
+        nodes = () if self.health is None else self.health.nodes
+        return {one.node: one.vitals for one in nodes if one.vitals is not None}
+
+
+@click.command(
+    epilog=options.examples(
+        "dynamo status",
+        "dynamo status --node http://10.0.0.1:8098 --json",
+        "dynamo status --check --wait-s 600",
+    )
+)
+@asks_nodes
+@click.option("--check", is_flag=True, help="Exit with 0 if all is well, 5 on a warning, 6 if bad.")
+@click.option(
+    "--wait-s",
+    type=FiniteRange(min=0),
+    help="Wait at most so long until all is well; implies --check.",
+)
+@options.as_json
+def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) -> None:
+    """Show the nodes of a cluster, whether data is safe, and what clients notice.
+
+    One node is asked, and it asks the others.
+    """
+    seen = asyncio.run(_when_well(urls, wait_s or 0.0))
+    if as_json:
+        _print_json(seen)
+    else:
+        _print(seen)
+    if check or wait_s is not None:
+        raise SystemExit(seen.exit)
+
+
+async def _when_well(urls: Sequence[str], wait_s: float) -> _Seen:
+    clock_s = asyncio.get_running_loop().time
+    until_s = clock_s() + wait_s
+    while clock_s() < until_s:
+        with suppress(DynamoError):  # the node may be restarting
+            if (seen := await _ask(urls)).exit is Exit.DONE:
+                return seen
+        await asyncio.sleep(min(POLL_S, until_s - clock_s()))
+    return await _ask(urls)
+
+
+async def _ask(urls: Sequence[str]) -> _Seen:
+    async with one_node(urls) as asked:
+        try:
+            reports = await asyncio.gather(asked.client.health(), asked.client.each("stats"))
+        except DynamoError:
+            own = checked(await asked.client.stats(), HintRoom)
+            return _Seen(asked.members, None, {asked.members.node: own})
+    health = checked(reports[0], Health)
+    if health.verdict.next_failure is None:
+        said = f"Unknown: {health.node} runs version 0.1.0, whose verdict ignores R and W."
+        verdict = msgspec.structs.replace(health.verdict, can_wait=said)
+        health = msgspec.structs.replace(health, verdict=verdict)
+    return _Seen(asked.members, health, checked(reports[1], dict[NodeId, HintRoom | None]))
+
+
+def _print_json(seen: _Seen) -> None:
+    health, vitals = seen.health, seen.vitals
+    nodes = {} if health is None else {one.node: one for one in health.nodes}
+    members = []
+    for member in seen.members.present:
+        others = [one for node, one in vitals.items() if node != member.node]
+        more = {
+            "up_say": sum(member.node not in one.unreached for one in others),
+            "asked": len(others),
+            "runs_twice_at": _runs_twice_at(member, seen),
+            "hint_room": seen.hint_rooms.get(member.node),
+            "health": nodes.get(member.node),
+        }
+        members.append(msgspec.structs.asdict(member) | more)
+    report = {
+        "cluster": seen.members.cluster,
+        "level": seen.members.level,
+        "can_upgrade": health is not None and health.can_upgrade,
+        "verdict": health and health.verdict,
+        "members": members,
+    }
+    print_json(msgspec.to_builtins(report))
+
+
+def _runs_twice_at(member: Member, seen: _Seen) -> list[str]:
+    """The addresses of all processes with the name of a member; empty if there is only one."""
+    said = (member.duplicate, *(one.duplicates.get(member.node) for one in seen.vitals.values()))
+    duplicates = {address for address in said if address is not None}
+    return sorted({member.rpc, *duplicates}) if duplicates else []
+
+
+def _print(seen: _Seen) -> None:
+    members, health = seen.members, seen.health
+    console = plain_console()
+    counts = (
+        f"{many(len(members.present), 'node')}, {many(len(seen.vitals) or 1, 'answers', 'answer')}"
+    )
+    level = members.level or 1  # a node that names none cannot run at another
+    console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
+    nodes = {} if health is None else {one.node: one for one in health.nodes}
+    table = table_of("node", *_COLUMNS, "HTTP", "peer address")
+    for member in members.present:
+        one = nodes.get(member.node)
+        cells = (
+            _state(member, one, seen),
+            _UNKNOWN if one is None else str(one.partitions),
+            *_figures(seen.vitals.get(member.node), seen.hint_rooms.get(member.node)),
+            (one and one.version) or _UNKNOWN,
+        )
+        table.add_row(*map(printable, (member.node, *cells, member.zone, member.http, member.rpc)))
+    console.print(table)
+    for line in (*_notes(seen), "", *_verdict_lines(health and health.verdict, members.node)):
+        console.print(printable(line))
+
+
+def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
+    if one is None or seen.health is None:
+        return "not serving" if member.node == seen.members.node else _UNKNOWN
+    verdict = seen.health.verdict
+    if one.node in verdict.away:
+        return "down" if one.opinion == "down" else "suspected"
+    if one.opinion != "up":
+        return f"cut off from {seen.members.node}"
+    usual = "up" if one.state == "member" else one.state
+    return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
+
+
+def _figures(vitals: Vitals | None, room: HintRoom | None) -> tuple[str, str, str]:
+    """Data, free space and hints."""
+    if vitals is None:
+        return _UNKNOWN, _UNKNOWN, _UNKNOWN
+    hints = [f"{sum(kept.hints for kept in vitals.hints):,}"]
+    if room and (percent := 100 * room.hints_bytes // max(room.hints_bytes_max, 1)):
+        hints.append(f"{percent} % full")
+    if room and room.hints_refused_total:
+        hints.append(f"{room.hints_refused_total:,} refused")
+    return decimal(vitals.held_bytes), decimal(vitals.room_bytes), ", ".join(hints)
+
+
+def _notes(seen: _Seen) -> Iterator[str]:
+    for member in seen.members.present:
+        if addresses := _runs_twice_at(member, seen):
+            said = f"{member.node} runs twice, at {' and '.join(addresses)}: stop one of the two"
+            yield f"{said}, and give it a node_id of its own"
+    if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:
+        most = max(stuck.values(), key=lambda expired: expired.size_bytes)
+        keys = f"{many(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
+        yield f"up to {keys} wait on {listed(stuck)}: {most.obstacle}"
+    if seen.health is not None and seen.health.can_upgrade:
+        yield "all nodes know a higher level: `dynamo cluster upgrade` switches new features on"
+
+
+def _verdict_lines(verdict: Verdict | None, node: str) -> Iterator[str]:
+    if verdict is None:
+        yield f"{node} cannot tell whether data is safe: it is starting, stopping or overloaded."
+        return
+    yield f"{verdict.meaning}. {verdict.sentence}"
+    if verdict.tone is not Tone.OK:
+        yield f"  Do clients notice? {verdict.clients} {verdict.unknown}".rstrip()
+    if verdict.next_failure:
+        yield f"  {verdict.next_failure}"
+    if verdict.tone is not Tone.OK:
+        yield f"  Can it wait? {verdict.can_wait}"
+        yield f"  What to do: {verdict.to_do}"
+    for finding in verdict.also:
+        yield f"  Also: {finding.sentence}"

@@ -1,0 +1,57 @@
+"""`dynamo tombstones`: the deleted and expired keys that nodes hold, and what they wait for."""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+
+import click
+
+from dynamo.bench.options import asks_nodes
+from dynamo.client.answers import JsonObject
+from dynamo.client.reports import checked
+from dynamo.commands import key_options as options
+from dynamo.commands.one_node import one_node
+from dynamo.commands.printing import print_json, printable, table_of
+from dynamo.core.reports.holdings import Tombstones
+from dynamo.terminal import plain_console
+
+
+@click.command(epilog=options.examples("dynamo tombstones", "dynamo tombstones --json"))
+@asks_nodes
+@options.as_json
+def tombstones(urls: list[str], as_json: bool) -> None:
+    """Show how many deleted and expired keys are kept, and why.
+
+    A tombstone is collected when every replica has it and nothing can bring the value back. For
+    each key, one node takes care of this.
+    """
+    reports = asyncio.run(_ask(urls))
+    each = checked(reports, dict[str, Tombstones | None])
+    if as_json:
+        print_json(reports)
+        return
+    table = table_of("node", "tombstones", "to collect", "waiting", "reason", "example key")
+    for node, report in each.items():
+        numbers = (node, str(report.held), str(report.owned)) if report else (node, "no answer", "")
+        first, *others = (report and [*_waits(report)]) or [()]
+        table.add_row(*numbers, *map(printable, first))
+        for row in others:
+            table.add_row("", "", "", *map(printable, row))
+    plain_console().print(table)
+
+
+async def _ask(urls: Sequence[str]) -> JsonObject:
+    async with one_node(urls) as asked:
+        if asked.is_old:
+            said = f"{asked.members.node} runs version 0.1.0: its answer may be 15 s old"
+            click.echo(said, err=True)
+        return await asked.each("tombstones")
+
+
+def _waits(report: Tombstones) -> Iterator[tuple[str, ...]]:
+    """One row for each reason to wait."""
+    for wait in report.waits:
+        more = f", {report.settling_s_max:.0f} s at most" if wait.reason == "settling" else ""
+        example = [f"{key.bucket_type}/{key.bucket}/{key.key}" for key in wait.keys[:1]]
+        yield str(wait.count), wait.reason + more, *example
+    if report.expired.keys:
+        yield str(report.expired.keys), f"expired; {report.expired.obstacle or 'collected soon'}"

@@ -1,0 +1,94 @@
+"""Output and exit status of `dynamo hints` and `dynamo hints wait`."""
+
+import asyncio
+import json
+
+import pytest
+
+from dynamo.commands import hints
+from tests.unit.commands.reporting import knows, run, words
+from tests.unit.http.nodes import until
+
+EACH = "/admin/each/hints"
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch):
+    monkeypatch.setattr(hints, "POLL_S", 0.001)
+
+
+def kept(target, count, **but):
+    row = {"for": target, "hints": count, "bytes": 100 * count, "oldest_age_s": 61.5}
+    return row | {"reachable": True, "removed": False} | but
+
+
+def hold(node, **rows):
+    """n1 has no hints that a wait at its own address would find."""
+    node.says("POST /admin/hints/wait", body=b"{}")
+    node.reports("/admin/hints", {"node": "n1", "hints": []})
+    node.reports(
+        EACH, {n: None if of is None else {"node": n, "hints": of} for n, of in rows.items()}
+    )
+
+
+async def polled(node):
+    node.asked.clear()
+    await until(lambda: any(path == EACH for _, path, *_ in node.asked))
+
+
+async def test_hints_are_listed_by_who_holds_them_and_for_whom(node):
+    rows = [kept("n3", 2, reachable=False), kept("n4", 1, removed=True, oldest_age_s=None)]
+    knows(node, 3)
+    hold(node, n1=[], n2=rows, n3=None)
+    done = await run("hints", node.url)
+    assert words(done)[1:] == [
+        ["n2", "n3", "2", "200", "62", "s", "down"],
+        ["n2", "n4", "1", "100", "?", "removed"],
+    ]
+    assert (done.exit_code, "no answer from n3" in done.stderr) == (0, True)
+    shown = json.loads((await run("hints --json", node.url)).stdout)
+    assert shown == {"n1": [], "n2": rows, "n3": None}
+
+
+async def test_a_node_that_does_not_serve_speaks_only_for_itself(node):
+    knows(node, 2)
+    hold(node)
+    node.says(f"GET {EACH}", status=503, body=b"joining\n")
+    done = await run("hints", node.url)
+    assert "no hints are held" not in done.stdout
+    assert (done.exit_code, "no answer from n2" in done.stderr) == (0, True)
+
+
+async def test_a_wait_tells_of_the_hints_and_the_silence_of_other_nodes(node):
+    knows(node, 3)
+    hold(node, n1=[], n2=[kept("n3", 20)], n3=None)
+    done = await run("hints wait --timeout-s 0.01", node.url)
+    assert (done.exit_code, done.stdout) == (5, "")
+    assert done.stderr.splitlines() == [
+        "hints are left: n2 holds 20 for n3",
+        "no answer from n3: what is held there is not known",
+    ]
+
+
+async def test_a_wait_outlasts_a_start_and_ends_although_later_hints_come(node):
+    knows(node, 3)
+    node.says(f"GET {EACH}", status=503, body=b"joining\n")
+    waiting = asyncio.create_task(run("hints wait", node.url))
+    await polled(node)
+    hold(node, n1=[], n2=[kept("n3", 20)], n3=[])
+    await polled(node)
+    assert not waiting.done()
+    hold(node, n1=[kept("n2", 1)], n2=[kept("n1", 1)], n3=None)
+    assert (await waiting).exit_code == 0
+
+
+async def test_a_wait_does_not_trust_what_an_old_node_collected_before_it(node, monkeypatch):
+    monkeypatch.setattr(hints, "OLD_AGE_S_MAX", 0.2)
+    knows(node, 1, level=None)
+    hold(node, n1=[])
+    clock_s = asyncio.get_running_loop().time
+    began_s = clock_s()
+    waiting = asyncio.create_task(run("hints wait --timeout-s 0.01", node.url))
+    await polled(node)
+    assert clock_s() - began_s > 0.19
+    assert (await waiting).exit_code == 0

@@ -1,0 +1,132 @@
+"""Output and exit status of `dynamo status`."""
+
+import asyncio
+import json
+
+import msgspec
+import pytest
+from aiohttp.test_utils import unused_port
+from msgspec.structs import replace
+
+from dynamo.commands import status
+from dynamo.core.reports.holdings import Expired
+from dynamo.core.reports.verdict import Health, judge
+from tests.unit.commands.asked import fake_node
+from tests.unit.commands.reporting import knows, run, words
+from tests.unit.core.reports.situations import NOW_MS, situation
+from tests.unit.http.nodes import until
+
+ROOM = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
+
+
+def is_in(node, now, *, verdict=None, level=2, **more):
+    knows(node, len(now.nodes), level=level)
+    health = Health(
+        node="n1",
+        cluster="c",
+        at_ms=NOW_MS,
+        epoch=1,
+        verdict=verdict or judge(now),
+        nodes=[replace(one, version=one.vitals and "0.2.0") for one in now.nodes],
+        moving=now.moving,
+        **more,
+    )
+    node.reports("/admin/health", msgspec.to_builtins(health))
+    node.reports("/admin/each/stats", {one.node: one.vitals and ROOM for one in now.nodes})
+
+
+def starts(node):
+    knows(node, 3)
+    node.reports("/stats", ROOM)
+    for path in ("/ping", "/admin/health", "/admin/each/stats"):
+        node.says(f"GET {path}", status=503, body=b"joining\n")
+
+
+async def test_a_dead_node_is_down_although_another_answers_at_its_address(node):
+    is_in(node, situation(3, down=["n3"]))
+    done = await run("status", node.url)
+    first, _, n1, _, n3, *_ = map(" ".join, words(done))
+    assert first.startswith("cluster c, 3 nodes, 2 answer, level 2")
+    assert n1.startswith("n1 up 256 1.0 GB 10.0 GB 0, 99 % full, 141 refused 0.2.0")
+    assert n3.startswith("n3 down 256 ? ? ? ?")
+    assert (done.exit_code, "all reads and writes" in done.stdout) == (0, True)
+
+
+async def test_json_counts_what_the_others_say(node):
+    is_in(node, situation(3, down=["n3"], n2={"unreached": []}))
+    shown = json.loads((await run("status --json", node.url)).stdout)
+    assert (shown["cluster"], shown["verdict"]["tone"]) == ("c", "warn")
+    assert [(m["node"], m["up_say"], m["asked"], m["hint_room"]) for m in shown["members"]] == [
+        ("n1", 1, 1, ROOM),
+        ("n2", 1, 1, ROOM),
+        ("n3", 1, 2, None),
+    ]
+
+
+@pytest.mark.parametrize(("down", "exit_code"), [([], 0), (["n3"], 5), (["n2", "n3"], 6)])
+async def test_a_check_exits_by_the_verdict(node, down, exit_code):
+    is_in(node, situation(3, down=down))
+    assert (await run("status --check", node.url)).exit_code == exit_code
+
+
+async def test_a_node_without_a_verdict_passes_no_check_and_is_asked_last(node):
+    starts(node)
+    assert (await run("status", node.url)).exit_code == 0
+    assert (await run("status --check", node.url)).exit_code == 5
+    async with fake_node() as other:
+        is_in(other, situation(3))
+        other.says("GET /ping")
+        assert (await run("status --check", node.url, other.url)).exit_code == 0
+
+
+async def test_a_wait_ends_when_the_refill_does(node, monkeypatch):
+    monkeypatch.setattr(status, "POLL_S", 0.001)
+    is_in(node, situation(3, n2={"refills": True}))
+    assert (await run("status --wait-s 0", node.url)).exit_code == 5
+    node.asked.clear()
+    waiting = asyncio.create_task(run("status --wait-s 60", node.url))
+    await until(lambda: len(node.asked) > 3)
+    is_in(node, situation(3))
+    assert (await waiting).exit_code == 0
+
+
+async def test_the_promise_of_an_old_node_is_not_passed_on(node):
+    now = situation(3, down=["n3"])
+    old = replace(judge(now), can_wait="Until morning, yes.", next_failure=None)
+    is_in(node, now, verdict=old, level=None)
+    for line in ("status", "status --json"):
+        said = (await run(line, node.url)).stdout
+        assert ("morning" in said, "Unknown" in said) == (False, True)
+
+
+@pytest.mark.parametrize("is_due", [True, False])
+async def test_an_upgrade_that_is_due_is_named_and_fails_no_check(node, is_due):
+    is_in(node, situation(3), level=1, can_upgrade=is_due)
+    done = await run("status --check", node.url)
+    assert (done.exit_code, "dynamo cluster upgrade" in done.stdout) == (0, is_due)
+
+
+async def test_a_node_that_another_saw_twice_is_named_with_both_addresses(node):
+    is_in(node, situation(3, n2={"duplicates": {"n3": "twin:9098"}}))
+    assert "example.org:9098 and twin:9098" in (await run("status", node.url)).stdout
+    members = json.loads((await run("status --json", node.url)).stdout)["members"]
+    assert [len(member["runs_twice_at"]) for member in members] == [0, 0, 2]
+
+
+async def test_expired_keys_that_wait_are_told_and_a_terminal_obeys_nothing(node):
+    expired = Expired(keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached")
+    is_in(node, situation(3, down=["n3"], n2={"expired": expired}))
+    said = (await run("status", node.url)).stdout
+    assert "12,000 expired keys (14.0 MB)" in said
+    assert "n3\\x1b[2J" in said
+
+
+async def test_no_address_is_cut_short_however_narrow_the_terminal(node):
+    is_in(node, situation(1))
+    said = (await run("status", node.url, columns=40)).stdout.split()
+    assert {node.address, "n1.storage.eu-central.example.org:9098"} <= set(said)
+
+
+@pytest.mark.parametrize("line", ["status --check", "hints", "hints wait", "tombstones"])
+async def test_no_answer_at_all_is_an_error(line):
+    assert (await run(line, f"http://127.0.0.1:{unused_port()}")).exit_code == 1
