@@ -13,6 +13,7 @@ from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
 from dynamo.commands.printing import Exit, print_json, table_of
+from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
 from dynamo.errors import DynamoError
 from dynamo.terminal import plain_console
@@ -21,6 +22,7 @@ OLD_AGE_S_MAX: Final = 2.8
 """The age of an answer of version 0.1.0: it collects one for up to 1 s, and shares it for 1.8 s."""
 
 _Each = dict[str, Hints | None]
+_Counts = Mapping[NodeId, int]
 
 
 @click.group(
@@ -91,7 +93,7 @@ def wait(urls: list[str], timeout_s: float) -> None:
     click.echo("all hints are delivered")
 
 
-async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, Mapping[str, int] | None]:
+async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts | None]:
     """The nodes that are not done, with their hints by target; None if they do not answer.
 
     A node is done with a target once it was seen without hints for it. Later ones do not count.
@@ -100,7 +102,7 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, Mapping[s
     began_s = clock_s()
     async with one_node(urls) as asked:
         each: _Each = {member.node: None for member in asked.members.present}
-    pending: dict[str, dict[str, int]] = {}
+    pending: dict[str, _Counts] = {}
     while True:
         try:
             async with one_node(urls) as asked:
@@ -113,7 +115,11 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, Mapping[s
             if of is not None:
                 now = {row.target: row.hints for row in of.hints if row.hints}
                 pending[node] = {t: now[t] for t in pending.get(node, now) if t in now}
-        left = {n: of and pending[n] for n, of in each.items() if pending.get(n) != {}}
+        left = {
+            node: None if of is None else pending[node]
+            for node, of in each.items()
+            if pending.get(node) != {}
+        }
         left_s = began_s + timeout_s - clock_s()
         if not left or left_s <= 0:
             return left

@@ -17,7 +17,7 @@ from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.members import Member, Members
-from dynamo.core.reports.verdict import Health, Verdict
+from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import listed, many
 from dynamo.errors import DynamoError
@@ -151,7 +151,7 @@ def _print(seen: _Seen) -> None:
         )
         table.add_row(*map(printable, (member.node, *cells, member.zone, member.http, member.rpc)))
     console.print(table)
-    for line in (*_notes(seen), "", *_verdict_lines(health and health.verdict, members.node)):
+    for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
         console.print(printable(line))
 
 
@@ -192,10 +192,11 @@ def _notes(seen: _Seen) -> Iterator[str]:
         yield "all nodes know a higher level: `dynamo cluster upgrade` switches new features on"
 
 
-def _verdict_lines(verdict: Verdict | None, node: str) -> Iterator[str]:
-    if verdict is None:
+def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
+    if health is None:
         yield f"{node} cannot tell whether data is safe: it is starting, stopping or overloaded."
         return
+    verdict = health.verdict
     yield f"{verdict.meaning}. {verdict.sentence}"
     if verdict.tone is not Tone.OK:
         yield f"  Do clients notice? {verdict.clients} {verdict.unknown}".rstrip()

@@ -19,6 +19,8 @@ async def thirty_nodes(tab):
             cluster="large",
             at_ms=NOW_MS,
             epoch=9,
+            level=1,
+            can_upgrade=True,
             verdict=judge(now),
             nodes=now.nodes,
             moving=moving,

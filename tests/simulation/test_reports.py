@@ -5,11 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from dynamo.api.api import Api
 from dynamo.core.codec import decode_context
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.history import STEPS
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
@@ -44,6 +45,75 @@ def test_a_frozen_node_is_slow_then_away_then_back():
         assert [event.text for event in history.events[-2:]] == ["n3 away", "n3 back"]
 
     in_world(1, Options(), scenario)
+
+
+def test_the_verdict_foretells_the_requests_that_fail():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3")
+        await asyncio.sleep(3)
+        one_down = await verdict(world)
+        assert (one_down.presses, "all reads and writes" in one_down.next_failure) == (True, True)
+        await put(world, "n1", KEY, "a", WriteQuorum(n=3, w=2))
+        world.crash("n2")
+        await asyncio.sleep(3)
+        assert "all reads and writes" in (await verdict(world)).clients
+        with pytest.raises(QuorumError):
+            await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
+
+    in_world(1, Options(), scenario)
+
+
+def test_the_quorums_of_a_single_bucket_count():
+    async def scenario(world):
+        await world.start_all()
+        bucket = Bucket(KEY.bucket_type, b"ledger")
+        await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"w": "all"}))
+        world.crash("n3")
+        await asyncio.sleep(3)
+        found = await verdict(world)
+        assert (found.tone, "writes" in found.clients, "ledger" in found.clients) == ("bad", 1, 1)
+
+    in_world(1, Options(), scenario)
+
+
+def test_a_node_is_not_ready_until_it_is_refilled():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "a", ALL)
+        world.crash("n2")
+        world.crash("n3")
+        world.wipe("n3")
+        await world.start("n3")
+        await asyncio.sleep(15)
+        admin = Api(world.node("n3")).admin
+        assert (world.node("n3").serving, "refilled" in admin.unready()) == (True, True)
+        await world.start("n2")
+        await until(lambda: not admin.unready(), within_s=60)
+
+    in_world(1, Options(nodes=3, seeds=3), scenario)
+
+
+def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
+    async def health(world):
+        found = await world.call("n1", lambda node: node.reports.health())
+        return found.level, found.can_upgrade, found.nodes[2].version is not None
+
+    async def scenario(world):
+        world.machines["n3"].level_max = 1
+        await world.start_all()
+        assert await health(world) == (1, False, True)
+        await world.stop("n3")
+        await asyncio.sleep(3)
+        assert await health(world) == (1, False, False)
+        await world.stop("n1")  # a founder that is still running would switch by itself
+        world.machines["n3"].level_max = 2
+        await world.start_all()
+        assert await health(world) == (1, True, True)
+        await world.call("n1", lambda node: node.upgrade.run())
+        assert await health(world) == (2, False, True)
+
+    in_world(1, Options(nodes=3, seeds=3), scenario)
 
 
 def test_a_node_that_others_reach_is_not_called_away():

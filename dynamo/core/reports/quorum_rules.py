@@ -12,6 +12,8 @@ from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.vitals import Quorums
 from dynamo.core.reports.wording import listed
 
+_Quorum = ReadQuorum | WriteQuorum
+
 
 class _Supply(NamedTuple):
     """The nodes that a request for some partition can use.
@@ -32,7 +34,7 @@ class _Supply(NamedTuple):
             return self._replace(primaries=self.primaries - 1)
         return self._replace(spare=max(self.spare - 1, 0))
 
-    def meets(self, quorum: ReadQuorum | WriteQuorum) -> bool:
+    def meets(self, quorum: _Quorum) -> bool:
         if isinstance(quorum, ReadQuorum):
             # A stand-in lacks the keys that were written before the failure.
             primaries, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
@@ -88,7 +90,8 @@ class Outlook:
         by_quorums = self._seen.situation.quorums
         is_total: dict[tuple[str, Quorums], bool] = {}
         for quorums in by_quorums:
-            for kind, quorum in zip(("reads", "writes"), quorums, strict=True):
+            both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
+            for kind, quorum in both.items():
                 met = [
                     (supply.after_a_failure() if failures else supply).meets(quorum)
                     for supply in self._supplies[kind][quorum.n]

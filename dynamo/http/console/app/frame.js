@@ -33,14 +33,17 @@ export function banner({ health, name }, views, current) {
     h(
       "details.seen-from",
       h("summary", h("span", "seen from "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
-      h("div", others.length ? others : "No other node is up."),
+      h("div", others.length ? others : "No other node can be opened from here."),
     ),
   );
 }
 
 function otherConsoles(health) {
+  // Nodes on different machines that listen on loopback all have the same address.
+  const sharing = Object.groupBy(health.nodes, (one) => one.http);
   return health.nodes
     .filter((one) => one.node !== health.node && one.opinion === "up")
+    .filter((one) => sharing[one.http].length === 1)
     .sort((a, b) => byName(a.node, b.node))
     .map(({ node, http }) =>
       h("a", { key: node, href: `http://${http}/console${location.hash}` }, `open ${node}`),

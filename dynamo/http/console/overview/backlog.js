@@ -1,4 +1,4 @@
-// Work that is left: hints to deliver, replicas to repair, deleted keys to forget.
+// Work that is left: hints to deliver, replicas to repair, tombstones to collect.
 
 import { answer, topology } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
@@ -101,14 +101,26 @@ function tombstones(each, nowMs) {
     h(
       "h2",
       owned ? many(owned, "deleted key waits", "deleted keys wait") : uncounted,
-      " to be forgotten",
+      " to be collected",
     ),
     owned > 0 && facts(rows),
+    expired(reports.map((report) => report.expired).filter((one) => one.keys)),
     h(
       "p.note",
-      "A deleted key is forgotten once every node has said that it holds nothing else of it. ",
+      "A deleted key is collected once every node has said that it holds nothing else of it. ",
       "So it cannot come back.",
     ),
     without(Object.keys(each).filter((node) => !each[node])),
   ];
+}
+
+function expired(ofNodes) {
+  const copies = many(
+    sum(ofNodes, (one) => one.keys),
+    "replica of an expired key waits",
+    "replicas of expired keys wait",
+  );
+  const obstacle = ofNodes.find((one) => one.obstacle)?.obstacle;
+  const said = `${copies} (${size(sum(ofNodes, (one) => one.bytes))})`;
+  return ofNodes.length > 0 && h("p", obstacle ? `${said}: ${obstacle}.` : `${said}.`);
 }

@@ -2,7 +2,7 @@
 
 import { h, redraw } from "../lib/dom.js";
 import { byName, clock, duration, latency, many, rate, size, sum } from "../lib/format.js";
-import { columns, heading, meter, sign } from "../lib/widgets.js";
+import { columns, heading, meter, prose, sign } from "../lib/widgets.js";
 
 const ROWS_MAX = 12;
 const ROWS_FOLDED = 8;
@@ -25,11 +25,19 @@ export function nodeTable(health) {
   };
   return h(
     "section",
-    heading(title(nodes.length - verdict.away.length, nodes.length), "Figures of the last minute"),
+    heading(
+      title(nodes.length - verdict.away.length, nodes.length),
+      `Cluster level ${health.level}. Figures of the last minute`,
+    ),
+    health.can_upgrade &&
+      h(
+        "p.note",
+        prose("All nodes know a higher level: `dynamo cluster upgrade` switches new features on."),
+      ),
     h(
       "table.stacking",
       columns(
-        ["Node", "Zone", "State"],
+        ["Node", "Zone", "Version", "State"],
         ["Requests", "Holds replicas of", "Data", "Read p99", "Write p99", "Keeps for others"],
       ),
       h(
@@ -60,6 +68,7 @@ function row(one, health) {
     { key: one.node },
     h("th", { scope: "row" }, one.node),
     h("td.muted.minor", one.zone || "none"),
+    h("td.muted.minor", one.version ?? "unknown"),
     h("td", state(one, health.verdict)),
     one.vitals ? figures(one) : h("td.whole", { colspan: 6 }, absence(one, health)),
   );

@@ -29,8 +29,9 @@ function verdictCard({ health, isOld, mayWrite }) {
     replicaBar(verdict.live),
     h(
       "dl.questions",
-      question("Can it wait?", verdict.can_wait),
       question("Do clients notice?", verdict.clients, " ", h("span.muted", verdict.unknown)),
+      question("And after the next failure?", verdict.next_failure),
+      question("Can it wait?", verdict.can_wait),
       question(
         "What to do",
         prose(verdict.to_do),

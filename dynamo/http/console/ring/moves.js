@@ -41,9 +41,12 @@ export function moveCard({
       "Until a partition has moved, its old replicas keep it.",
     ),
     waits.map(({ node, partitions, reason }) =>
-      warning(`${many(partitions, "partition waits", "partitions wait")} for ${node}: ${reason}.`),
+      warning(`${waiting(partitions)} for ${node}: it ${reason}.`),
     ),
     majority.reached < majority.needed &&
       warning(`The next step needs ${majority.needed} members, and has ${majority.reached}.`),
   ];
 }
+
+const waiting = (partitions) =>
+  partitions ? many(partitions, "partition waits", "partitions wait") : "The change waits";

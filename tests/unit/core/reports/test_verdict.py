@@ -3,11 +3,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from dynamo.core.reports.holdings import Expired, KeptHints
 from dynamo.core.reports.verdict import judge
-from dynamo.core.reports.vitals import Counts, KeptHints, Latencies, Moving
+from dynamo.core.reports.vitals import Counts, Latencies, Moving
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}
+STUCK = Expired(keys=12_000, size_bytes=3 * 10**9, obstacle="n3 is away")
 SLOW = {"latencies": Latencies(put_p50_ms=900)}
 
 
@@ -48,6 +50,10 @@ CASES = {
     "slow for peers": (with_n4(answer_ms=400), "warn", ["n4 is slow"]),
     "no report": (with_n4(vitals=None), "warn", ["n4"]),
     "starting": (situation(n2={"serves": False}), "warn", ["n2", "starting"]),
+    "expired keys": (situation(n2={"expired": STUCK}), "warn", ["n2", "12,000", "n3 is away"]),
+    "expired keys go": (situation(n2={"expired": replace(STUCK, obstacle="")}), "ok", ["3 live"]),
+    "wrong clock": (situation(n2={"clock_error_s": 61}), "warn", ["n2", "61"]),
+    "leaver waits": (situation(moving=Moving(waits={"n2": "is full"})), "warn", ["waits for n2"]),
     "twice": (with_n4(duplicate="b:1"), "bad", ["n4", "twice"]),
     "waiting": (with_n4(state="waiting"), "ok", ["n4 waits"]),
     "joins": (joins(), "ok", ["n5", "40"]),

@@ -13,7 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families as text_fami
 from dynamo.core.figures import Buckets, Count, Gauge, Histogram
 from dynamo.http.resources.metrics import Metrics
 from dynamo.node.stats import Counters, Stats
-from tests.unit.http.nodes import running
+from dynamo.version import VERSION
+from tests.unit.http.nodes import add_members, running
 from tests.unit.http.talk import talking
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
@@ -67,6 +68,21 @@ async def test_the_interface_s_own_figures_are_there_and_go_on(talk):
         assert families["dynamo_node_info"].samples[0].labels == {"node": "n1"}
 
 
+async def test_size_members_versions_and_verdict_can_be_alerted_on(node, talk):
+    async def gauges():
+        return {name: f.samples[0].value for name, f in (await _scraped(talk)).items()}
+
+    before = await gauges()
+    assert (before["dynamo_members_down"], before["dynamo_store_free_bytes"] > 0) == (0, True)
+    await talk.put("/buckets/b/keys/k", b"x" * 5000)
+    add_members(node, n2=(0,))
+    after = await gauges()
+    assert after["dynamo_store_bytes"] >= before["dynamo_store_bytes"] + 5000
+    assert [after[f"dynamo_{name}"] for name in ("members", "members_down", "verdict")] == [2, 1, 2]
+    versions = (await _scraped(talk))["dynamo_member_info"].samples
+    assert [one.labels["version"] for one in versions] == [VERSION, "unknown"]
+
+
 async def test_the_process_is_told_of_by_the_names_all_programs_use(talk):
     families = await _scraped(talk)
     for name in ("resident_memory_bytes", "cpu_seconds", "open_fds", "start_time_seconds"):
@@ -86,6 +102,7 @@ def test_a_scrape_changes_nothing_that_is_counted():
 async def test_a_node_that_has_not_joined_is_watched_all_the_same():
     async with running(joins=False) as node, talking(node) as talk:
         assert "dynamo_node_gets" in await _scraped(talk)
+        assert (await _scraped(talk))["dynamo_verdict"].samples[0].value == 3
         assert (await talk.ask("HEAD", "/metrics")).status == 200
         assert (await talk.ask("PUT", "/metrics", body=b"")).status == 405
 

@@ -3,7 +3,7 @@ import json
 
 from dynamo.api import api
 from dynamo.node.reports.last_minute import LastMinute
-from tests.unit.http.nodes import running
+from tests.unit.http.nodes import add_members, running
 from tests.unit.http.talk import talking
 
 K = "/buckets/b/keys/k"
@@ -66,3 +66,17 @@ async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node), asyncio.timeout(10):
         await looked.wait()
+
+
+async def test_a_node_that_refills_answers_pings_and_is_not_ready(node, talk):
+    assert (await talk.get("/ready")).status == 200
+    add_members(node, n2=(0,))
+    node.stores.refill.disk_was_lost()
+    unready = await talk.get("/ready")
+    assert (unready.status, "refilled" in unready.text) == (503, True)
+    assert (await talk.get("/ping")).status == 200
+
+
+async def test_a_node_that_has_not_joined_is_not_ready():
+    async with running(joins=False) as node, talking(node) as talk:
+        assert (await talk.get("/ready")).status == 503
