@@ -1,6 +1,8 @@
 """`dynamo backup` of nodes at work, and clusters that start on what it made."""
 
 import asyncio
+import signal
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -56,3 +58,44 @@ async def test_a_store_that_was_cut_off_is_not_copied(tmp_path: Path, options: l
         assert await backup.ends() == 1
         assert str(cluster.data_dir) in (await backup.errors()).splitlines()[-1]
     assert list(copy.iterdir()) == []
+
+
+def needs_namespaces(*options):
+    if subprocess.run(["unshare", *options, "true"], check=False).returncode:
+        pytest.fail("only root can make namespaces")
+
+
+@pytest.mark.linux
+async def test_from_a_read_only_mount_only_a_stopped_node_is_copied(tmp_path):
+    needs_namespaces("-m")
+    data, copy, base_port = tmp_path / "data", tmp_path / "copy", free_base_port(1)
+    read_only = ("unshare", "-m", "sh", "-c", f'mount -o bind,ro {data} {data} && exec "$@"', "-")
+    async with LocalCluster(data, nodes=1, base_port=base_port) as cluster:
+        await written(cluster, b"v")
+        async with dynamo("backup", copy, "--data-dir", data, through=read_only) as backup:
+            assert await backup.ends() == 1
+            assert "read-only" in await backup.errors()
+    async with dynamo("backup", copy, "--data-dir", data, through=read_only) as backup:
+        assert await backup.ends() == 0, await backup.errors()
+    async with LocalCluster(copy, base_port=base_port) as restored:
+        assert await values(restored) == {b"v"}
+
+
+@pytest.mark.linux
+async def test_a_backup_from_another_container_may_have_the_process_id_of_the_node(tmp_path):
+    container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
+    needs_namespaces(*container[1:])
+    port, settings = free_base_port(1), tmp_path / "node.toml"
+    settings.write_text(
+        "[cluster]\nbucket_defaults = { n_val = 1 }\n[node]\n"
+        f'node_id = "n1"\ndata_dir = "data"\nhttp_port = {port}\nrpc_port = {port + 1000}\n'
+    )
+    options = (tmp_path / "copy", "--data-dir", tmp_path / "data")
+    async with dynamo("serve", "--config", settings, through=container) as node:
+        await node.says("serves")
+        async with dynamo("backup", *options, through=container) as backup:
+            assert await backup.ends() == 0, await backup.errors()
+        async with Client([f"http://127.0.0.1:{port}"]) as client:
+            await client.bucket("b").put("k", b"the node still works")
+        await node.ends(signal.SIGKILL)
+    assert (tmp_path / "copy" / "format.json").exists()

@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import shutil
 import signal
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -14,13 +16,14 @@ from dynamo.client.client import Client
 from dynamo.errors import DynamoError, NoRoom, StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
+from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import Put, Table
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.unit.storage.engines import committed
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
 
 async def test_a_node_whose_store_was_cut_off_does_not_start_and_says_which(tmp_path: Path) -> None:
@@ -75,7 +78,7 @@ class SmallDisk:
     through: tuple[str, ...]
 
     def fill(self) -> None:
-        with (self.path / "rest").open("wb", buffering=0) as file, suppress(OSError):
+        with (self.path / "rest").open("ab", buffering=0) as file, suppress(OSError):
             while True:
                 file.write(bytes(4096))
 
@@ -84,15 +87,17 @@ class SmallDisk:
 
 
 @asynccontextmanager
-async def small_disk(place: Path, size: str = "8m") -> AsyncIterator[SmallDisk]:
-    mount = f"mount -t tmpfs -o size={size} none {place} && echo mounted && exec sleep 600"
+async def small_disk(
+    place: Path, what: str = "-t tmpfs -o size=8m none"
+) -> AsyncIterator[SmallDisk]:
+    mount = f"mount {what} {place} && echo mounted && exec sleep 600"
     holder = await asyncio.create_subprocess_exec(
         *("unshare", "-m", "sh", "-c", mount), stdout=asyncio.subprocess.PIPE
     )
     try:
         assert holder.stdout is not None
         if await holder.stdout.readline() != b"mounted\n":
-            pytest.skip("only root can mount a small disk")
+            pytest.fail("only root can mount a small disk")
         seen = Path(f"/proc/{holder.pid}/root{place}")
         yield SmallDisk(place, seen, ("nsenter", "-m", "-t", str(holder.pid)))
     finally:
@@ -128,7 +133,7 @@ async def test_nodes_start_on_a_full_disk_and_go_on_when_there_is_room(tmp_path:
 
 
 async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_path: Path) -> None:
-    async with small_disk(tmp_path, "32m") as disk:
+    async with small_disk(tmp_path, "-t tmpfs -o size=32m none") as disk:
         engine = LmdbEngine(disk.path, log_limits=LogLimits(2**21, 1000, rest_s=3600))
         assert await committed(engine, Put(Table.OBJECTS, b"logged", bytes(1_900_000))) is None
         assert list(disk.path.glob("log.*"))
@@ -156,3 +161,44 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_nex
         async with dynamo("up", *options, through=disk.through) as up:
             await up.says("Ctrl-C")
             assert await up.ends(signal.SIGTERM) == 0
+
+
+async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_not(tmp_path):
+    async with small_disk(tmp_path) as disk:
+        engine = LmdbEngine(disk.path)
+        reserve.keep(disk.path)
+        for epoch in range(20):
+            disk.fill()
+            vote = Put(Table.META, b"votes", bytes([epoch]) * 100_000)
+            assert await committed(engine, vote) is None
+            assert isinstance(await committed(engine, Put(Table.OBJECTS, b"k", b"v")), NoRoom)
+        await engine.close()
+
+
+async def test_a_node_on_a_full_btrfs_serves_reads_and_starts_again(tmp_path):
+    if not shutil.which("mkfs.btrfs"):
+        pytest.fail("needs mkfs.btrfs, of btrfs-progs")
+    image, place, base_port = tmp_path / "image", tmp_path / "disk", free_base_port(1)
+    place.mkdir()
+    image.touch()
+    os.truncate(image, 120 * 2**20)
+    await asyncio.to_thread(subprocess.run, ["mkfs.btrfs", "-q", image], check=True)
+    settings = tmp_path / "node.toml"
+    settings.write_text(
+        '[cluster]\nbucket_defaults = { n_val = 1 }\n[node]\nnode_id = "n1"\n'
+        f'data_dir = "disk/data"\nhttp_port = {base_port}\nrpc_port = {base_port + 1000}\n'
+    )
+    async with (
+        small_disk(place, f"-o loop {image}") as disk,
+        Client([f"http://127.0.0.1:{base_port}"]) as client,
+    ):
+        for start in range(2):
+            async with dynamo("serve", "--config", settings, through=disk.through) as node:
+                await node.says("serves")
+                if not start:
+                    await client.bucket("b").put("k", b"v")
+                for _ in range(3):  # each flush frees some space, and ends writes in place
+                    disk.fill()
+                    await asyncio.to_thread(subprocess.run, ["sync", "-f", disk.path], check=False)
+                assert (await client.bucket("b").get("k")).value.body == b"v"
+                assert await node.ends(signal.SIGTERM) == 0

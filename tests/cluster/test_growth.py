@@ -2,11 +2,14 @@
 
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from dynamo.client.client import Client
+from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.local.cluster import LocalCluster
+from dynamo.settings import Settings
 from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.witnesses import CLIENTS, Witnesses
 from tests.search import sized
@@ -16,6 +19,11 @@ pytestmark = pytest.mark.cluster
 KEYS = sized(3000, thorough=20_000)
 
 MOVE_S_MAX = 200.0
+
+QUICK = Settings(
+    cluster=ClusterConfig(stragglers_s_max=3.0),  # leavers keep their copies three times as long
+    node=NodeConfig(node_id="n1", data_dir=Path("data")),
+)
 
 
 def in_waves(config):
@@ -87,7 +95,9 @@ class Operator:
 async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (
-        LocalCluster(tmp_path, nodes=3, base_port=free_base_port(7), adjust=in_waves) as cluster,
+        LocalCluster(
+            tmp_path, nodes=3, base_port=free_base_port(7), shared=QUICK, adjust=in_waves
+        ) as cluster,
         Client(cluster.urls[:1]) as client,
     ):
         operator = Operator(cluster, client, witnesses)
