@@ -211,6 +211,7 @@ def test_a_file_in_the_way_is_named(tmp_path):
     refusal(tmp_path / "above" / "data")
 
 
+@pytest.mark.linux
 def test_a_place_where_nothing_can_be_made_is_refused():
     # Nobody can make directories here, root included.
     refusal(Path("/proc/self/data"))

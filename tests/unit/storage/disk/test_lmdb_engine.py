@@ -77,6 +77,7 @@ async def test_only_what_does_not_fit_the_disk_fails(tmp_path):
     await reopened.close()
 
 
+@pytest.mark.linux
 async def test_when_nobody_knows_which_state_is_on_the_disk_nothing_is_stored_any_more(
     tmp_path,
 ):

@@ -41,6 +41,6 @@ def test_nothing_is_known_without_mounts():
     assert network_file_system(Path("/srv"), "") is None
 
 
-@pytest.mark.skipif(not MOUNTS.exists(), reason="only Linux tells its mounts there")
+@pytest.mark.linux
 def test_what_this_system_tells_is_understood():
     assert network_file_system(Path("/proc/self"), MOUNTS.read_text()) is None

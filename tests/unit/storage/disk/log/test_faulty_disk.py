@@ -3,7 +3,6 @@
 The disk keeps an image of what a power cut would leave: within writes of the log, and after
 transactions of LMDB (`test_lmdb_crash_images.py` looks within those). Each image must hold what was
 acknowledged, with or without the batch under way. The next life begins on one of them.
-`DYNAMO_LOG_SEEDS=300` in the environment makes a long run.
 """
 
 import errno
@@ -23,8 +22,11 @@ from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.logged_store import LoggedStore, LogLimits
 from dynamo.storage.engine import Delete, Put, Table
+from tests.search import sized
 
-SEEDS = int(os.environ.get("DYNAMO_LOG_SEEDS", "4"))
+pytestmark = pytest.mark.linux
+
+SEEDS = sized(4, thorough=300)
 LIMITS = LogLimits(bytes_max=2**15, rest_s=0)
 TABLES = (Table.META, Table.OBJECTS, Table.TREES)
 KEYS = [b"%03d" % number for number in range(0, 40, 3)]
