@@ -31,6 +31,8 @@ SOMETIMES = (
     "exchange_keys_pulled",
     "exchange_keys_pushed",
     "tombstones_collected",
+    "expired_keys_collected",
+    "visits touch",
     "read_repairs",
     "stand_ins_asked",
     "coord_redirs",

@@ -16,12 +16,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.support.operators import Changes
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
+from tests.simulation.support.visitors import LONG_S, Visits
 from tests.simulation.support.workload import CHANGING, Mix
 from tests.simulation.support.world import Options
 
@@ -61,6 +63,7 @@ class Plan:
         troubles: what goes wrong.
         trouble_s: how long clients and troubles go on.
         reshapes: what is done to the members.
+        visits: what clients with TTLs and tokens do.
     """
 
     options: Options
@@ -70,6 +73,7 @@ class Plan:
     troubles: Troubles
     trouble_s: float
     reshapes: Reshapes = field(default_factory=Reshapes)
+    visits: Visits = field(default_factory=Visits)
 
     @property
     def has_losses(self) -> bool:
@@ -82,6 +86,7 @@ def draw(seed: int) -> Plan:
     plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
     conditional = random.Random(f"{seed}/conditions").choice([0.0, 0.0, 0.2, 0.8])
     plan = replace(plan, mix=replace(plan.mix, conditional=conditional))
+    plan = replace(plan, visits=_visits(random.Random(f"{seed}/visits"), plan))
     if rng.random() < 0.35:
         return plan
     kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]
@@ -252,4 +257,22 @@ def _mix(rng: random.Random, n: int, policies: list[str], *, w_min: int) -> Mix:
         read=rng.choice([0.1, 0.3, 0.5]),
         blind=rng.choice([0.02, 0.1, 0.3]),
         delete=rng.choice([0.0, 0.1, 0.3, 0.6]),
+    )
+
+
+def _visits(rng: random.Random, plan: Plan) -> Visits:
+    """In half of the worlds, values expire."""
+    policies = [one for one in POLICIES if one != CHANGING and one in plan.options.cluster.types]
+    if rng.random() < 0.5:
+        return Visits()
+    return Visits(
+        clients=rng.randint(1, 3),
+        keys=[f"{rng.choice(policies)}/s{number}" for number in range(rng.choice([1, 3, 10]))],
+        pause_s=rng.uniform(0.1, 0.6),
+        quorums=[
+            RequestOptions(r=read.r, w=write.w, dw=1, sloppy_quorum=write.sloppy)
+            for read in plan.mix.read_quorums
+            for write in plan.mix.write_quorums
+        ],
+        ttls_s=rng.choice([(0, LONG_S, 0.05, 2), (0.05, 2, 5), (0, 0, LONG_S, LONG_S, 2)]),
     )

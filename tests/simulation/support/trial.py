@@ -6,7 +6,7 @@ quiet      nobody reads or writes; what the nodes do among themselves must suffi
            replicas byte-identical, trees equal, hints none and all accounted for
 judgement  the rules of `checks` and `newest`, on what replicas hold; reads through every node
            say the same
-collection tombstones go, and the judgement is the same
+collection tombstones and expired keys go, and the judgement is the same
 """
 
 import asyncio
@@ -38,8 +38,9 @@ from tests.simulation.support.operators import Operators
 from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.visitors import Visitors
 from tests.simulation.support.workload import CHANGING, Client
-from tests.simulation.support.world import World, until
+from tests.simulation.support.world import EPOCH_MS, World, until
 
 REPLAY = "python -m pytest tests/simulation/test_swarm.py -k acknowledged --seed {seed}"
 
@@ -122,10 +123,12 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     nemesis = Nemesis(world, plan.troubles)
     operators = Operators(world, plan.changes, copies_may_go=plan.has_losses)
     reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
+    visitors = Visitors(world, plan.visits, copies_may_go=plan.has_losses)
     until_s = world.loop.time() + plan.trouble_s
     async with asyncio.TaskGroup() as group:
         group.create_task(nemesis.run(until_s))
         group.create_task(reshaper.run(until_s))
+        group.create_task(visitors.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
         for number in range(plan.mix.clients):
@@ -136,8 +139,10 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     await world.all_well()
     violations = await _quiet(world, plan) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
+    violations = visitors.violations + (violations or visitors.broken_rules())
     if not violations and plan.options.settings.tombstone_collection:
-        violations = await _collected(world, plan) or await _judge(world, plan, history)
+        violations = await _collected(world, plan, visitors) or await _judge(world, plan, history)
+        violations += visitors.broken_rules()
     for violation in violations:
         world.trace.note(str(violation))
     return Result(
@@ -145,7 +150,10 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         violations=violations,
         digest=world.trace.digest(),
         trace=str(world.trace),
-        seen=_seen(world, history, nemesis) + _changes_seen(operators) + reshaper.counts,
+        seen=_seen(world, history, nemesis)
+        + _changes_seen(operators)
+        + reshaper.counts
+        + visitors.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
         virtual_s=world.loop.time(),
@@ -177,7 +185,7 @@ def _changes_seen(operators: Operators) -> Counter[str]:
 
 async def _quiet(world: World, plan: Plan) -> list[Violation]:
     """Wait until nothing is left to do; what still is when there was time enough."""
-    keys = [key_of(name) for name in plan.mix.keys]
+    keys = [key_of(name) for name in (*plan.mix.keys, *plan.visits.keys)]
     return await _nothing_left("unsettled", lambda: _unquiet(world, keys, plan), QUIET_S_MAX)
 
 
@@ -210,11 +218,14 @@ def _n_of(world: World, plan: Plan, key: Key) -> int:
     return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
 
 
-async def _collected(world: World, plan: Plan) -> list[Violation]:
-    """Wait until tombstones are gone, and all is quiet again; what is not in time."""
+async def _collected(world: World, plan: Plan, visitors: Visitors) -> list[Violation]:
+    """Wait until dead keys are gone, and all is quiet again; what is not in time."""
     keys = [key_of(name) for name in plan.mix.keys]
     within_s = COLLECTED_S_MIN + COLLECTED_IN * plan.options.cluster.stragglers_s_max
-    left = await _nothing_left("uncollected", lambda: tombstones(world, keys), within_s)
+    now_ms = EPOCH_MS + int(1000 * world.loop.time())
+    left = await _nothing_left(
+        "uncollected", lambda: tombstones(world, keys) + visitors.dead(now_ms), within_s
+    )
     return left or await _quiet(world, plan)
 
 

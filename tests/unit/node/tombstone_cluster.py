@@ -19,6 +19,7 @@ from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import Tombstones
+from dynamo.node.tombstones.expired import Expired
 from dynamo.node.tombstones.questions import Questions
 from dynamo.node.tombstones.rounds import Rounds
 from dynamo.node.tombstones.watch import Watch
@@ -70,7 +71,7 @@ class Member:
             self.view.reachable.add(other)
         self.now_s: Callable[[], float] = lambda: cluster.now_s
         self.disk = Disk()
-        self.starts = 0
+        self.starts = self.cluster_ms = 0
         self.counters = Counters()
         self.start()
 
@@ -92,7 +93,7 @@ class Member:
             self.hints,
             self.trees,
             self.watch,
-            lambda: 0,
+            lambda: self.cluster_ms,
             forget_detached=lambda key: self.detached.clear(),
             has_detached=lambda: bool(self.detached),
         )
@@ -100,18 +101,21 @@ class Member:
         self.rounds = Rounds(
             self.view, send, is_needed=lambda: True, settle_s=SETTLE_S, call_timeout_s=1.0
         )
-        self.job = Tombstones(
-            self.view,
-            self.list,
-            self.objects,
-            self.watch,
-            self.rounds,
-            partial(Questions, self.view, send, call_timeout_s=1.0),
-            Pacer(lambda: 0.0, p99_s_max=1.0),
-            Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
-            self.counters,
-            lambda: 0,
-            collects=True,
+        self.job, self.expired = (
+            kind(
+                self.view,
+                listed,
+                self.objects,
+                self.watch,
+                self.rounds,
+                partial(Questions, self.view, send, call_timeout_s=1.0),
+                Pacer(lambda: 0.0, p99_s_max=1.0),
+                Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
+                self.counters,
+                lambda: self.cluster_ms,
+                collects=True,
+            )
+            for kind, listed in ((Tombstones, self.list), (Expired, self.list.expiring))
         )
 
     def partition_of(self, key: bytes) -> int:

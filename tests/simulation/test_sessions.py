@@ -1,0 +1,106 @@
+"""Read-your-writes by token, with R = W = 1 and a new session object for each request."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.values import Value
+from dynamo.errors import DeadlineExceeded
+from tests.benchmarks.sessions import visit
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+UNREPAIRED = Options(
+    partitions=8,
+    cluster=ClusterConfig(stragglers_s_max=1.0),
+    settings=replace(
+        Options().settings,
+        replica_timeout_s=1.0,
+        hinted_handoff=False,
+        anti_entropy=False,
+        read_repair=False,
+    ),
+)
+KEY = key_of("k")
+ONE = RequestOptions(r=1, w=1, dw=1)
+
+
+async def put(world, at, body, token="new", asked=ONE):
+    async def request(api):
+        session, value = api.objects.session(token), Value(body=body, modified_at_ms=api.wall_ms())
+        await api.objects.put(KEY, value, None, asked, 5.0, None, session)
+        return session.token()
+
+    return await world.ask(at, request)
+
+
+async def shown(world, at, token):
+    view = await world.ask(
+        at, lambda api: api.objects.get(KEY, ONE, 60.0, None, api.objects.session(token))
+    )
+    return [value.body for _, value in view.values if not value.deleted]
+
+
+async def cut_off(world, *names):
+    for name in names:
+        for other in sorted(set(world.names) - set(names)):
+            world.network.cut(name, other, Cut.REFUSE)
+            world.network.cut(other, name, Cut.REFUSE)
+    await asyncio.sleep(0.1)
+
+
+def test_a_write_that_only_a_stand_in_has_is_found_or_the_read_fails_soon():
+    async def scenario(world):
+        await world.start_all()
+        first, *_ = owners = primaries(world.node("n1"), KEY)
+        [stand_in] = set(world.names) - set(owners)
+        await cut_off(world, stand_in)
+        token = await put(world, stand_in, b"mine")
+        assert await shown(world, first, "new") == []
+        began_s = world.loop.time()
+        with pytest.raises(DeadlineExceeded, match=stand_in):
+            await shown(world, first, token)
+        assert world.loop.time() - began_s < 2.1
+        await world.calm()
+        assert holders(world, KEY) == {stand_in}
+        assert await shown(world, first, token) == [b"mine"]
+
+    in_world(1, replace(UNREPAIRED, nodes=4), scenario)
+
+
+def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_clock():
+    async def scenario(world):
+        await world.start_all()
+        world.set_clock("n1", 30_000)
+        await cut_off(world, "n1")
+        token = await put(world, "n2", b"second", await put(world, "n1", b"first"))
+        await world.calm()
+        assert await shown(world, "n1", token) == [b"second"]
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+def test_a_token_of_a_collected_key_reads_as_missing_also_while_a_node_is_down():
+    async def scenario(world):
+        await world.start_all()
+        token = await put(world, "n1", b"v", asked=RequestOptions(w=2, ttl_s=1))
+        await until(lambda: not holders(world, KEY), within_s=40, every_s=0.5)
+        world.crash("n3")
+        assert await shown(world, "n1", token) == []
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+@pytest.mark.slow
+def test_among_cuts_and_kills_only_clients_without_a_token_miss_their_writes():
+    with_token, without = (visit(1, 6.0, with_token=one) for one in (True, False))
+    assert with_token["visits get"] > 50
+    assert with_token["violations"] == 0 < without["violations"]

@@ -1,0 +1,67 @@
+"""Expired keys are collected by the proof for tombstones, and by every primary's own time."""
+
+import contextlib
+
+import pytest
+
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.siblings import EMPTY
+from dynamo.core.values import Value
+from tests.planted import expiry_bugs
+from tests.unit.node.tombstone_cluster import LIVE, A, C, Cluster
+
+VALUE = encode_value(Value(body=b"v", expires_at_ms=100))
+EXPIRING = encode_siblings(EMPTY.write(A, VALUE, {C: 1}, 0))
+"""Has replaced `LIVE`."""
+
+
+async def store(cluster, state):
+    for name in cluster.primaries:
+        await cluster.members[name].store(cluster.key, state)
+
+
+async def holders_after_a_look(cluster, now_ms, **others_ms):
+    for name, member in cluster.members.items():
+        member.cluster_ms = others_ms.get(name, now_ms)
+    await cluster.owner.expired.look()
+    return len(cluster.holders())
+
+
+async def test_a_quiet_key_is_collected_as_soon_as_it_has_expired():
+    cluster = Cluster()
+    await store(cluster, EXPIRING)
+    await cluster.settle()
+    assert [await holders_after_a_look(cluster, now_ms) for now_ms in (99, 100)] == [3, 0]
+    assert not cluster.owner.expired.held
+
+
+@pytest.mark.parametrize("bug", [None, expiry_bugs.forgets_at_once])
+async def test_an_expired_key_waits_for_older_values_that_are_on_their_way(bug):
+    with (bug or contextlib.nullcontext)():
+        cluster = Cluster()
+        await cluster.settle()
+        await store(cluster, EXPIRING)
+        await holders_after_a_look(cluster, 100)
+    await store(cluster, LIVE)
+    assert cluster.owner.objects.get(cluster.key) == (LIVE if bug else EXPIRING)
+
+
+@pytest.mark.parametrize("bug", [None, expiry_bugs.believes_the_collector])
+async def test_one_primary_whose_time_is_not_up_keeps_all_copies(bug):
+    with (bug or contextlib.nullcontext)():
+        cluster = Cluster()
+    await store(cluster, EXPIRING)
+    await cluster.settle()
+    holders = await holders_after_a_look(cluster, 10**12, **{cluster.primaries[2]: 99})
+    assert holders == (0 if bug else 3)
+
+
+async def test_a_key_is_in_the_list_that_its_state_belongs_in():
+    cluster = Cluster()
+    owner, state, counts = cluster.owner, EMPTY, []
+    deleted, lasting = Value(body=b"", deleted=True), Value(body=b"v")
+    for value in (VALUE, encode_value(deleted), VALUE, encode_value(lasting)):
+        state = state.write(A, value, state.seen(), 0)
+        await owner.store(cluster.key, encode_siblings(state))
+        counts.append((owner.list.held, owner.list.expiring.held))
+    assert counts == [(0, 1), (1, 0), (0, 1), (0, 0)]
