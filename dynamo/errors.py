@@ -18,6 +18,7 @@
         |-- BadRequest           the request is invalid (definite)
         |   |-- UnknownBucketType
         |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
+        |   |-- NotPresent       a member or field to remove is missing
         |   `-- ObjectTooLarge
         |-- LevelTooLow          it needs a higher level of the cluster (definite)
         |-- NotReady             this node does not serve yet (definite)
@@ -156,6 +157,10 @@ class UnknownBucketType(BadRequest):
 
 class QuorumTooLarge(BadRequest):
     """The request asks for more replicas than its bucket has."""
+
+
+class NotPresent(BadRequest):
+    """A member or field that is to be removed without a context is missing."""
 
 
 class ObjectTooLarge(BadRequest):

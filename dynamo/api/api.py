@@ -10,6 +10,7 @@ from dynamo.api.admin import Admin
 from dynamo.api.admission import BEAT_S, Admission
 from dynamo.api.buckets import Buckets
 from dynamo.api.cluster import Cluster
+from dynamo.api.datatypes import Datatypes
 from dynamo.api.large_answers import LargeAnswers
 from dynamo.api.objects import Objects
 from dynamo.node.node import Node
@@ -23,6 +24,7 @@ class Api:
 
     Attributes:
         objects: reads and writes.
+        datatypes: reads and updates of counters, sets, maps and the like.
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
         admin: reports for operators.
@@ -39,6 +41,7 @@ class Api:
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
         self.objects = Objects(node, self.buckets)
+        self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.cluster = Cluster(node)
         self.admin = Admin(node, self.buckets)
         self.admission = Admission(

@@ -6,6 +6,8 @@ import msgspec
 
 from dynamo.core.codec import encode_context
 from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.as_objects import joined_values
+from dynamo.core.datatypes.content import Content
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings
@@ -24,6 +26,7 @@ class ObjectView(msgspec.Struct, frozen=True):
         is_from_stand_ins: no primary has answered, so older values may be missing.
         expired: how many values have expired.
         now_ms: the cluster time of the view; 0 if no value has an instant of expiry.
+        content: of the data type among the values, whose siblings are joined into one.
     """
 
     values: list[tuple[Dot, Value]]
@@ -33,6 +36,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     is_from_stand_ins: bool = False
     expired: int = 0
     now_ms: int = 0
+    content: Content | None = None
 
     def is_version(self, context: Context) -> bool:
         """Whether a context names exactly this version. A tombstone is a version, too."""
@@ -49,19 +53,23 @@ def view_of(
 ) -> ObjectView:
     """The object with this state now, in a bucket that resolves conflicts in this way."""
     values, context = visible_values(state, conflicts), encode_context(state.context())
-    exists = may_expire = False
+    exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted
         may_expire = may_expire or value.expires_at_ms is not None
-    if not may_expire:
+        if value.datatype_state:
+            is_typed = True
+    if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)
-    now_ms = cluster_ms()
+    now_ms, content = cluster_ms(), None
+    if is_typed:
+        values, content = joined_values(state, now_ms)
     shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
     expired = len(values) - len(shown)
     exists = any(not value.deleted for _, value in shown)
     if not exists:
         shown = [(dot, _as_tombstone(value)) for dot, value in values]
-    return ObjectView(shown, context, exists, state, by_stand_ins, expired, now_ms)
+    return ObjectView(shown, context, exists, state, by_stand_ins, expired, now_ms, content)
 
 
 def _as_tombstone(value: Value) -> Value:

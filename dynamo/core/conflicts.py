@@ -32,6 +32,7 @@ from dynamo.core.codec import (
     decode_value,
     encode_value,
 )
+from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.expiry import is_dead, values_of
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.quorum import Conflicts
@@ -125,8 +126,9 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
 
     Unsettled if reads return only the newest value and the siblings hold both a live and a dead
     one: a write with a slow wall clock may have replaced the newest one on another replica.
+    Unsettled too are siblings of a data type, which may have removed all of each other.
 
-    Listing calls this for every key, so values are decoded only in that case.
+    Listing calls this for every key, so values are decoded only if there are several.
 
     Raises:
         CodecError: the siblings or a value are malformed.
@@ -135,9 +137,11 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
         return Liveness.DEAD
     clock = decode_clock(clock_of(encoded))
     values = sum(counter - gone for counter, gone in clock.entries.values())
-    if values < 2 or conflicts is Conflicts.SIBLINGS:
+    if values < 2:
         return Liveness.LIVE if values else Liveness.DEAD
     state = decode_siblings(encoded)
+    if conflicts is Conflicts.SIBLINGS:
+        return Liveness.UNSETTLED if holds_datatype(state) else Liveness.LIVE
     is_mixed = not all(value.is_alive(now_ms) for _, value in values_of(state))
     return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
 

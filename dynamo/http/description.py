@@ -10,6 +10,7 @@ from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
 from dynamo.http.openapi.schemas import (
     bucket_types,
+    datatypes,
     lists,
     objects,
     properties,
@@ -36,6 +37,7 @@ Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were 
 _SCHEMAS: Final[Mapping[str, Json]] = {
     **texts.SCHEMAS,
     **objects.SCHEMAS,
+    **datatypes.SCHEMAS,
     **lists.SCHEMAS,
     **properties.SCHEMAS,
     **server.SCHEMAS,

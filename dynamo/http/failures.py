@@ -2,6 +2,7 @@
 
     BadRequest            400    the request is wrong
     UnknownBucketType     404
+    NotPresent            412
     ObjectTooLarge        413
     LevelTooLow           409    the cluster has to be upgraded first
     NotReady              503    this node has not joined yet
@@ -26,6 +27,7 @@ from dynamo.errors import (
     CodecError,
     DynamoError,
     LevelTooLow,
+    NotPresent,
     ObjectTooLarge,
     QuorumError,
     QuorumTooLarge,
@@ -50,6 +52,8 @@ def reply_to(error: DynamoError, method: str) -> Reply:
         said += f"{error.reason}\n"
     if isinstance(error, UnknownBucketType):
         return text(404, str(error))
+    if isinstance(error, NotPresent):
+        return text(412, said)
     if isinstance(error, ObjectTooLarge):
         return text(413, said)
     if isinstance(error, QuorumTooLarge):

@@ -54,6 +54,8 @@ class Parameters(msgspec.Struct, frozen=True):
         vtag: the tag of the one sibling to show.
         return_body: whether a write answers with what a read would show.
         trace: whether the answer gets a receipt.
+        return_value: as `return_body`, for a counter of Riak 1.4.
+        include_context: whether a set or map is shown with its context.
         session: from the header with its token; never in the result of `parse_parameters`.
     """
 
@@ -62,6 +64,8 @@ class Parameters(msgspec.Struct, frozen=True):
     vtag: str | None = None
     return_body: bool = False
     trace: bool = False
+    return_value: bool = False
+    include_context: bool = True
     session: Session | None = None
 
     def check_without_ttl(self) -> None:
@@ -140,6 +144,8 @@ def _parameters(query: str) -> Parameters:
         vtag=given.get("vtag"),
         return_body=given.get("returnbody") == "true",
         trace=given.get("trace") == "true",
+        return_value=given.get("returnvalue") == "true",
+        include_context=given.get("include_context") != "false",
     )
 
 

@@ -71,6 +71,8 @@ def learn(exchange: Exchange, told: Told, pairs: Pairs) -> None:
             pairs.learn(expected.headers[name].strip('"'), told.headers[name].strip('"'))
     if "location" in expected.headers and "location" in told.headers:
         pairs.learn(_last(expected.headers["location"]), _last(told.headers["location"]))
+    if _context_in(expected) and _context_in(told):
+        pairs.learn(_context_in(expected), _context_in(told))
     here = {part[1:]: part.vtag for part in _parts(told)}
     for part in _parts(expected):
         if part[1:] in here:
@@ -141,6 +143,9 @@ def _same_body(expected: Told, told: Told, pairs: Pairs) -> bool:
         return True
     kinds = [_kind(expected), _kind(told)]
     if kinds == ["application/json"] * 2:
+        recorded, here = _context_in(expected), _context_in(told)
+        if recorded and here:  # only here a removal changes it
+            return _same_json(expected.body.replace(recorded.encode(), here.encode()), told.body)
         return _same_json(expected.body, told.body)
     if kinds == ["multipart/mixed"] * 2:
         return sorted(part[1:] for part in _parts(expected)) == sorted(
@@ -152,6 +157,12 @@ def _same_body(expected: Told, told: Told, pairs: Pairs) -> bool:
         form = rf"Siblings:\n(\w+\n){{{recorded.count(chr(10)) - 1}}}"
         return re.fullmatch(form, here) is not None
     return pairs.translated(recorded) == here
+
+
+def _context_in(told: Told) -> str:
+    """The context in the answer about a set or map; "" in any other."""
+    found = re.search(rb'"context":"([\w+/=]+)"', told.body)
+    return found[1].decode() if found else ""
 
 
 def _kind(told: Told) -> str:

@@ -58,9 +58,10 @@ class Replay:
     async def _ask(self, exchange: Exchange) -> Told:
         translated = self._pairs.translated
         headers = [(name, translated(text)) for name, text in exchange.headers]
-        return await ask(
-            self._url, exchange.method, translated(exchange.path), headers, exchange.body
-        )
+        body = exchange.body
+        if body is not None and b'"context"' in body:
+            body = translated(body.decode()).encode()
+        return await ask(self._url, exchange.method, translated(exchange.path), headers, body)
 
 
 async def ask(

@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
+from dynamo.core.siblings import EMPTY
+from dynamo.node.requests.updates.updater import Updater
 from tests.planted.replacing import replaced
 
 
@@ -105,4 +107,26 @@ def a_delete_wins() -> Iterator[None]:
         return joined
 
     with replaced(join, "join", wrong):
+        yield
+
+
+@contextmanager
+def updates_without_reading() -> Iterator[None]:
+    """The coordinator of an update goes by its own copy."""
+
+    async def read_before(updater, request, until_s):
+        return EMPTY
+
+    with replaced(Updater, "_read_before", lambda _: read_before):
+        yield
+
+
+@contextmanager
+def claims_without_a_second_read() -> Iterator[None]:
+    """An operation with one winner is acknowledged as soon as a majority has its write."""
+
+    async def confirm(updater, request, written, minted_by):
+        return None
+
+    with replaced(Updater, "_confirm", lambda _: confirm):
         yield

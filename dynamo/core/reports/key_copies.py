@@ -12,6 +12,8 @@ from msgspec import Meta, Struct
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
+from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.versions import to_version
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
@@ -140,7 +142,11 @@ def excerpt_of(encoded: bytes, hint_for: NodeId | None = None) -> Excerpt:
 
 def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
     value = decode_value(encoded)
-    is_whole = len(encoded) <= bytes_max
+    size_bytes = len(encoded)
+    if value.datatype_state and (content := to_version(value).content) is not None:
+        value = rendered(value, content)
+        size_bytes = len(value.body)
+    is_whole = size_bytes <= bytes_max
     chars_max = None if is_whole else _TYPE_CHARS_MAX
     links = value.links if is_whole else ()
     return Sibling(

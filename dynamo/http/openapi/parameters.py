@@ -96,6 +96,8 @@ _QUERY: Final = (
         WHOLE,
     ),
     _query("timeout", "Milliseconds for the whole request.", _MILLISECONDS),
+    _query("returnvalue", "Whether to answer with the counter's value.", _TRUE_OR_FALSE),
+    _query("include_context", "Whether a set or map comes with its context.", _TRUE_OR_FALSE),
     _query("ttl_s", "Seconds until the value expires; 0 for never. Else the bucket's.", TTL_S),
     _query("ttl_jitter", "The share by which `ttl_s` is drawn shorter or longer.", TTL_JITTER),
     _query("vtag", "Show the one sibling with this tag.", TEXT),

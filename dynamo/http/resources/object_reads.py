@@ -38,6 +38,7 @@ from dynamo.http.resources.object_view import (
     current_of,
     lone_lines,
     siblings_reply,
+    with_datatype_rendered,
 )
 
 _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
@@ -68,6 +69,8 @@ class ObjectReads:
             return NOT_FOUND
         if not view.exists:
             return _deleted(view)
+        if view.content is not None:
+            view = with_datatype_rendered(view)
         if wanted.vtag is not None:
             tag = wanted.vtag.removesuffix(GZIP_TAG)  # clients take it from an ETag
             chosen = [entry for entry in view.values if vtag(entry[0]) == tag]

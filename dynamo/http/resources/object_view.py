@@ -2,7 +2,10 @@
 
 from binascii import b2a_base64
 
+from msgspec.structs import replace
+
 from dynamo.api.views import ObjectView
+from dynamo.core.datatypes.as_objects import rendered
 from dynamo.http.negotiation import Current
 from dynamo.http.paths import Target
 from dynamo.http.render import (
@@ -23,6 +26,18 @@ _INERT_TYPES = frozenset(
 
 _SANDBOX = "Content-Security-Policy: sandbox\r\n"
 """A stored page has the node's origin. Its scripts could do all that the console does."""
+
+
+def with_datatype_rendered(view: ObjectView) -> ObjectView:
+    """The same object, in which the value of a data type has a body and a content type."""
+    content = view.content
+    if content is None:
+        return view
+    values = [
+        (dot, rendered(value, content) if value.datatype_state else value)
+        for dot, value in view.values
+    ]
+    return replace(view, values=values)
 
 
 def current_of(view: ObjectView) -> Current:

@@ -26,7 +26,12 @@ from dynamo.http.reply import (
     text,
 )
 from dynamo.http.request import Headers, Request
-from dynamo.http.resources.object_view import current_of, lone_lines, siblings_reply
+from dynamo.http.resources.object_view import (
+    current_of,
+    lone_lines,
+    siblings_reply,
+    with_datatype_rendered,
+)
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
     Described,
@@ -118,6 +123,7 @@ class ObjectWrites:
 
     def _stored(self, request: Request, target: Target, view: ObjectView) -> Reply:
         """The answer to a write with `returnbody`, which is that of a read after it."""
+        view = with_datatype_rendered(view)
         if len(view.values) > 1:
             form = choose(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
             return siblings_reply(view, target, form, self._drawn())

@@ -45,26 +45,26 @@ class Objects:
 
     def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """GET or HEAD of an object."""
-        return self._handled(self._reads.read, request, target, query, takes_ttl=False)
+        return self.handled(self._reads.read, request, target, query, takes_ttl=False)
 
     def store(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         if not request.headers.get("Content-Type"):
             return at_once(_MISSING_CONTENT_TYPE)
-        return self._handled(self._writes.store, request, target, query)
+        return self.handled(self._writes.store, request, target, query)
 
     def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """DELETE of an object."""
-        return self._handled(self._writes.delete, request, target, query, takes_ttl=False)
+        return self.handled(self._writes.delete, request, target, query, takes_ttl=False)
 
     def touch(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """POST to the path `touch` of an object."""
-        return self._handled(self._writes.touch, request, target, query)
+        return self.handled(self._writes.touch, request, target, query)
 
-    def _handled(
+    def handled(
         self, handle: Handle, request: Request, target: Target, query: str, takes_ttl: bool = True
     ) -> Awaitable[Reply]:
-        """Call `handle`. This is no coroutine, so that plain requests cost no more."""
+        """Call `handle` with the query, a trace and a session. No coroutine, which costs more."""
         wanted = NO_PARAMETERS
         if query:
             wanted = parse_parameters(query)

@@ -13,6 +13,7 @@ from dynamo.http.resources.admin import AdminRequests
 from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
 from dynamo.http.resources.cluster import ClusterChanges
+from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.server_info import ServerInfo
@@ -41,7 +42,11 @@ class Resources:
             body_bytes_max=PROPERTIES_BYTES_MAX,
             reading_bytes_max=_PROPERTIES_AT_ONCE * PROPERTIES_BYTES_MAX,
         )
+        operations = BodyReader(
+            body_bytes_max=OPERATIONS_BYTES_MAX, reading_bytes_max=api.memory_bytes_max
+        )
         self.objects = Objects(api, bodies)
+        self.datatypes = Datatypes(api, self.objects, operations)
         self.buckets = Buckets(api, small_bodies)
         self.types = BucketTypes(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)

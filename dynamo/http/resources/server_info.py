@@ -14,6 +14,8 @@ from dynamo.http.resources.buckets import json_bytes
 _RESOURCES = {
     "riak_kv_wm_buckets": "/buckets",
     "riak_kv_wm_bucket_type": "/types",
+    "riak_kv_wm_counter": "/buckets",
+    "riak_kv_wm_crdt": "/types",
     "riak_kv_wm_keylist": "/buckets",
     "riak_kv_wm_object": "/buckets",
     "riak_kv_wm_ping": "/ping",

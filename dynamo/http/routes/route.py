@@ -10,12 +10,14 @@ from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.resources import Handler, Resources
 
 OBJECTS: Final = "Objects"
+DATATYPES: Final = "Data types"
 BUCKETS: Final = "Buckets"
 SERVER: Final = "Server"
 ADMIN: Final = "Operators"
 
 TAGS: Final = {
     OBJECTS: "Values by bucket and key, in three styles of path.",
+    DATATYPES: "Counters, sets and maps, whose concurrent updates the store merges.",
     BUCKETS: "Properties of buckets and bucket types, lists of keys and buckets.",
     SERVER: "What a node says of itself.",
     ADMIN: "What an operator asks about the cluster, and about one key.",

@@ -2,6 +2,12 @@
 
 from typing import Final
 
-from dynamo.http.routes import admin, buckets, objects, server
+from dynamo.http.routes import admin, buckets, datatypes, objects, server
 
-ROUTES: Final = (*server.routes(), *buckets.routes(), *objects.routes(), *admin.routes())
+ROUTES: Final = (
+    *server.routes(),
+    *buckets.routes(),
+    *objects.routes(),
+    *datatypes.routes(),
+    *admin.routes(),
+)

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, type_prefix
 from dynamo.core.quorum import Conflicts, ReadQuorum
@@ -210,4 +211,6 @@ class Listing(Part):
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
         now_ms = self._cluster_ms()
+        if holds_datatype(state):
+            return content_of(values_of(state), now_ms) is not None
         return any(value.is_alive(now_ms) for _, value in visible_values(state, coverage.conflicts))

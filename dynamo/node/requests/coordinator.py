@@ -16,7 +16,7 @@ from dynamo.core.codec import (
     encode_value,
 )
 from dynamo.core.conflicts import is_live
-from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.expiry import is_dead
@@ -245,9 +245,11 @@ class Coordinator:
             OutcomeUnknown: also if an operation with one winner was contested.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
-        self._view.require_level(2, "an update of a data type")
+        self._view.require_level(2, "a data type")
         deadline_s = self._clock_s() + timeout_s
         request = ClientUpdate(encode_key(key), update, read, write, deadline_s, is_ordered, trace)
+        if session is not None:
+            request.known = session.covering(request.key, {})
         applied = await self._counted(key, "put", request, self._updater.update)
         if session is not None and applied.clock:
             primaries = sure_primaries(self._view, request.key, write) if applied.acks else 0
@@ -323,7 +325,9 @@ class Coordinator:
                 return False
             context = state.context()
             existed = not is_dead(encode_siblings(state), self._env.cluster_ms())
-            seen = state.seen() if holds_datatype(state) else None
+            if holds_datatype(state):
+                seen = state.seen()
+                existed = content_of(values_of(state), self._env.cluster_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and self._view.level >= 2:
             seen = await self._writer.whole(encode_key(key), context, write, deadline_s)
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)

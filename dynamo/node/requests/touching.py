@@ -5,6 +5,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.join import holds_datatype
+from dynamo.core.datatypes.operations import Touch, Update
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
@@ -48,6 +50,13 @@ async def touch(
         now_ms = cluster_ms()
         if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
             return False
+        if holds_datatype(state):  # an update would replace the dots that a touch names
+            update, left_s = Update((Touch(expires_at_ms),)), max(deadline_s - clock_s(), 0.0)
+            _, [result], _ = await coordinator.update(
+                key, update, read, write, timeout_s=left_s, trace=trace, session=session
+            )
+            if result.refusal is None:
+                return bool(result.number)
         try:
             written = await coordinator.put(
                 key,

@@ -233,6 +233,7 @@ class ForwardUpdate(Request[UpdateDone]):
     Attributes:
         key: encoded key.
         update: encoded (`core/datatypes/operations.py`).
+        known: encoded context of the client's session; b"" if it has none.
         r: replicas to read first.
         pr: primaries among them.
         quorum: see `ForwardPut`.
@@ -242,6 +243,7 @@ class ForwardUpdate(Request[UpdateDone]):
 
     key: bytes
     update: bytes
+    known: bytes
     r: int
     pr: int
     quorum: Items[int]

@@ -1,10 +1,10 @@
 """An update of a client, and the messages that forward it and bring its results back."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from dynamo.core.codec import decode_clock
+from dynamo.core.codec import decode_clock, decode_context, encode_context
 from dynamo.core.datatypes.operations import Result, Update, has_one_winner
 from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.ids import NodeId, decode_key
@@ -50,6 +50,7 @@ class ClientUpdate:
         is_ordered: the first primary coordinates it, and not just any.
         trace: the record for the receipt; None if the client wants none.
         account: tells what became of the last attempt to write; None before the first.
+        known: what the client's session has seen of the key.
     """
 
     key: bytes
@@ -60,6 +61,7 @@ class ClientUpdate:
     is_ordered: bool = False
     trace: Trace | None = None
     account: Callable[[], Account] | None = None
+    known: Context = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if any(map(has_one_winner, self.update.operations)):
@@ -72,9 +74,9 @@ class ClientUpdate:
     def message(self, epoch: int) -> ForwardUpdate:
         """The message that forwards the update; `epoch` is that of the sender's placement."""
         read, is_traced = self.read, self.trace is not None
-        quorum = numbers_of(self.quorum)
+        quorum, known = numbers_of(self.quorum), encode_context(self.known) if self.known else b""
         return ForwardUpdate(
-            self.key, pack(self.update), read.needed, read.pr, quorum, is_traced, epoch
+            self.key, pack(self.update), known, read.needed, read.pr, quorum, is_traced, epoch
         )
 
     def applied(self, node: NodeId, reply: UpdateDone) -> Applied:
@@ -105,4 +107,5 @@ def received_update(message: ForwardUpdate, deadline_s: float, trace: Trace | No
     quorum = quorum_of(message.quorum)
     read = ReadQuorum(n=quorum.n, r=message.r, pr=message.pr, sloppy=quorum.sloppy)
     update = _unpack_update(message.update)
-    return ClientUpdate(message.key, update, read, quorum, deadline_s, trace=trace)
+    known = decode_context(message.known) if message.known else {}
+    return ClientUpdate(message.key, update, read, quorum, deadline_s, trace=trace, known=known)

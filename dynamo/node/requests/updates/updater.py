@@ -17,17 +17,26 @@
 An update is never repeated, because an increment would count twice.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
 from dynamo.core.codec import clock_of
 from dynamo.core.datatypes import updates
+from dynamo.core.datatypes.operations import Remove
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Actor, Key, decode_key
 from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import Siblings
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
+from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    OutcomeUnknown,
+    QuorumError,
+    RequestError,
+)
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.client_update import Applied, ClientUpdate
@@ -115,15 +124,22 @@ class Updater:
         return Applied(acks, updated.results, clock_of(state))
 
     async def _read_before(self, request: ClientUpdate, until_s: float) -> Siblings:
-        """What R replicas hold, or all that can be reached if the client has seen more."""
+        """What R replicas hold, or all that can be reached if the client has seen more.
+
+        Only a removal needs its context to be seen. All else is concurrent with what is missed.
+        """
         found = await self._read(request, request.read, until_s, request.trace)
-        context = request.update.context
-        if not context or found.clock().has_seen(context):
+        update = request.update
+        removes = update.context and any(type(one) is Remove for one in update.operations)
+        needed = (update.context or {}) if removes else {}
+        wanted = join_contexts(request.known, needed)
+        if not wanted or found.clock().has_seen(wanted):
             return found
         reachable = len(self._writer.route_of(request).slots)
         everywhere = replace(request.read, r=min(reachable, request.read.n))
-        found = found.merge(await self._read(request, everywhere, until_s))
-        if found.clock().has_seen(context):
+        with suppress(QuorumError):
+            found = found.merge(await self._read(request, everywhere, until_s))
+        if found.clock().has_seen(needed):
             return found
         unseen = RequestError(
             "no replica that can be reached has seen this context; read the key again"

@@ -1,0 +1,154 @@
+"""Reads and updates of data types. The arguments are those of `objects.py`, which deletes them."""
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from dynamo.api.buckets import Buckets
+from dynamo.api.expiry import expires_at_ms
+from dynamo.api.objects import Objects, Trace
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.join import object_in
+from dynamo.core.datatypes.operations import Look, Refusal, Result, Touch, Update
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.session_tokens import Session
+from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
+from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
+from dynamo.node.node import Node
+from dynamo.node.requests.updates.client_update import Applied
+
+
+class Found(NamedTuple):
+    """What a key holds.
+
+    Attributes:
+        content: None if the key is missing, deleted or expired, or if nobody asked.
+        seen: all dots of the key.
+        left_ms: the time until it expires; None if it does not.
+        is_from_stand_ins: no primary has answered, so older updates may be missing.
+    """
+
+    content: Content | None
+    seen: Context
+    left_ms: int | None = None
+    is_from_stand_ins: bool = False
+
+    @property
+    def context(self) -> Context:
+        """With it, a removal spares what was added since. A long one names only what matters."""
+        if self.content is None or len(self.seen) <= WHOLE_CONTEXT_ACTORS_MAX:
+            return self.seen
+        root = self.content.root
+        actors = {entry.actor for node in (root, *root.below()) for entry in node.entries}
+        return {actor: counter for actor, counter in self.seen.items() if actor in actors}
+
+
+class Datatypes:
+    """Requests for single keys of data types.
+
+    All raise `LevelTooLow`, `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
+    """
+
+    def __init__(self, node: Node, buckets: Buckets, objects: Objects) -> None:
+        self._node = node
+        self._properties = buckets.properties
+        self._objects = objects
+
+    async def read(
+        self,
+        key: Key,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: Session | None = None,
+    ) -> Found:
+        """Read a key. One that holds only plain objects has the kind `OBJECT`."""
+        self._node.view.require_level(2, "a data type")
+        view = await self._objects.get(key, asked, timeout_s, trace, session)
+        content = view.content
+        if content is None and view.exists:
+            content = object_in([value for _, value in view.values], view.now_ms)
+        at_ms = None if content is None else content.expires_at_ms
+        return Found(content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins)
+
+    async def update(
+        self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
+    ) -> list[Result]:
+        """Apply operations, and tell the result of each.
+
+        One node orders all such updates of a key while it can be reached, so that two clients do
+        not get the same result. The bucket's TTL is not applied.
+        """
+        quorums = _quorums(self._properties(key.bucket_type, key.bucket), asked)
+        applied = await self._node.coordinator.update(
+            key, update, *quorums, timeout_s=timeout_s, is_ordered=True
+        )
+        return applied.results
+
+    async def change(
+        self,
+        key: Key,
+        update: Update,
+        asked: RequestOptions,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: Session | None = None,
+        *,
+        return_content: bool = False,
+    ) -> Found:
+        """Apply all operations or none, at any primary. A TTL of the request or bucket starts anew.
+
+        Raises:
+            NotPresent: something that must exist is missing.
+            BadRequest: another operation is refused, or the key would grow beyond a limit.
+        """
+        node, properties = self._node, self._properties(key.bucket_type, key.bucket)
+        node.view.require_level(2, "a data type")
+        at_ms, operations = expires_at_ms(node, properties, asked), update.operations
+        if at_ms is not None or asked.ttl_s == 0:
+            operations += (Touch(at_ms),)
+        if return_content:
+            operations += (Look(),)
+        known = {} if session is None else session.covering(encode_key(key), {})
+        applied = await node.coordinator.update(
+            key,
+            Update(operations, update.context, is_atomic=True),
+            *_quorums(properties, asked),
+            timeout_s=timeout_s,
+            trace=trace,
+            session=session,
+        )
+        _raise_refusal(applied)
+        if not return_content:
+            return Found(None, {}, self._left_ms(at_ms))
+        content, seen = applied.results[-1].found, applied.seen()
+        if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
+            return Found(content, seen, self._left_ms(content.expires_at_ms if content else None))
+        try:  # the session has seen more than the coordinator
+            return await self.read(key, asked, timeout_s, session=session)
+        except DynamoError as error:
+            doubt = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")
+            doubt.acks = applied.acks
+            raise doubt from error
+
+    def _left_ms(self, at_ms: int | None) -> int | None:
+        return None if at_ms is None else max(at_ms - self._node.cluster_ms(), 0)
+
+
+def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum, WriteQuorum]:
+    """Unless the request says more, the read needs no more than the write: w=1 means one node."""
+    read, write = properties.read_quorum(asked), properties.write_quorum(asked)
+    if asked.r is None and read.r > write.needed:
+        read = replace(read, r=write.needed)
+    if asked.pr is None and read.pr > write.pw:
+        read = replace(read, pr=write.pw)
+    return read, write
+
+
+def _raise_refusal(applied: Applied) -> None:
+    for result in applied.results:
+        if result.refusal is Refusal.NOT_PRESENT:
+            raise NotPresent(f"{result.reason}; with the context of a read, that is no error")
+        if result.refusal is not None:
+            raise BadRequest(result.reason)

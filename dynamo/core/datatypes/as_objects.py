@@ -1,0 +1,67 @@
+"""A data type where an object is expected: under `/keys/`, in lists, in the console."""
+
+import json
+from dataclasses import replace
+
+import mmh3
+
+from dynamo.core import expiry
+from dynamo.core.datatypes.content import Content, Kind, Shown
+from dynamo.core.datatypes.join import join
+from dynamo.core.datatypes.versions import to_version
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
+
+_encode = json.JSONEncoder(separators=(",", ":")).encode
+
+
+def joined_values(state: Siblings, now_ms: int) -> tuple[list[tuple[Dot, Value]], Content | None]:
+    """The siblings of a key, with those of a data type as one; and the content of that one.
+
+    That value is the newest of them, with the expiry of the join; its body means nothing until it
+    is `rendered`. If nothing is left of the data type, it is expired or a tombstone.
+
+    Raises:
+        CodecError: a value is malformed.
+    """
+    values = expiry.values_of(state)
+    typed = [entry for entry in values if entry[1].datatype_state]
+    if all(value.deleted for _, value in typed):
+        return values, None
+    content = join([to_version(value) for _, value in typed], now_ms)
+    if len(typed) == 1:
+        return values, content
+    _, value = max(typed, key=lambda entry: (not entry[1].deleted, entry[1].modified_at_ms))
+    if content is not None:
+        value = replace(value, expires_at_ms=content.expires_at_ms)
+    elif value.is_alive(now_ms):
+        value = replace(value, body=b"", expires_at_ms=None, deleted=True)
+    # ETags are made from the dot, so it has to change with any of the siblings.
+    name = Actor(mmh3.hash_bytes(repr([dot for dot, _ in typed]))[:ACTOR_BYTES])
+    plain = [entry for entry in values if not entry[1].datatype_state]
+    return [*plain, (Dot(name, len(typed)), value)], content
+
+
+def rendered(value: Value, content: Content) -> Value:
+    """A value of a data type with a body for clients: a string as it is, any other as JSON."""
+    if content.kind is Kind.STRING:
+        return replace(value, body=content.root.text, content_type="application/octet-stream")
+    body = to_json(as_texts(content.value))
+    return replace(value, body=body, content_type=f"application/riak_{content.kind}")
+
+
+def to_json(document: object) -> bytes:
+    """JSON in ASCII, without blanks."""
+    return _encode(document).encode()
+
+
+def as_texts(value: Shown) -> object:
+    """A value for `to_json`. Bytes that are no UTF-8 are shown as escapes."""
+    if isinstance(value, bytes):
+        return value.decode("utf-8", "backslashreplace")
+    if isinstance(value, list):
+        return [member.decode("utf-8", "backslashreplace") for member in value]
+    if isinstance(value, dict):
+        return {as_texts(name): as_texts(field) for name, field in value.items()}
+    return value

@@ -1,0 +1,208 @@
+"""Operations on data types, in Riak's JSON. Pure.
+
+Error texts begin as Riak's do, because clients match on them.
+"""
+
+import binascii
+import json
+from collections.abc import Iterator
+from typing import Final, TypeGuard
+
+from dynamo.core.codec import decode_context
+from dynamo.core.datatypes.as_objects import to_json
+from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, field_kind
+from dynamo.core.datatypes.operations import (
+    DEPTH_MAX,
+    Add,
+    Assign,
+    Increment,
+    Keep,
+    Observe,
+    Operation,
+    Path,
+    Remove,
+    Update,
+)
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.ids import Actor
+from dynamo.errors import BadRequest, CodecError
+
+CHANGES_MAX: Final = 2 * MEMBERS_MAX
+"""Members and fields that one request may name: enough to replace all of a key."""
+
+_SIGNS: Final = {"increment": 1, "decrement": -1}
+_QUOTED_CHARS_MAX: Final = 200
+
+
+def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
+    """The update in the body of a request.
+
+    Args:
+        body: JSON.
+        kind: the bucket's data type.
+        precision: its `hll_precision`.
+
+    Raises:
+        BadRequest: the body is no operation on this data type.
+    """
+    try:
+        said = _decode(body.decode())
+    except (ValueError, RecursionError) as error:
+        raise BadRequest(f"Couldn't decode JSON: {error}") from error
+    context = _context(said.pop("context", None)) if isinstance(said, dict) else None
+    parser = _Parser(kind, precision, has_context=context is not None)
+    return Update(tuple(parser.operations(kind, (), said)), context)
+
+
+class _Parser:
+    """Translates the JSON for one key. Each method gets the path of a field and its part."""
+
+    def __init__(self, kind: Kind, precision: int, *, has_context: bool) -> None:
+        self._kind = kind
+        self._precision = precision
+        self._must_exist = not has_context
+        self._changes = 0
+
+    def operations(self, kind: Kind, path: Path, said: object) -> list[Operation]:
+        """The operations on a key or field of this kind."""
+        self._count(1)
+        try:
+            match kind:
+                case Kind.COUNTER:
+                    return [Increment(self._kind, _amount(said), path)]
+                case Kind.REGISTER:
+                    text = _only(said, "assign") if isinstance(said, dict) else said
+                    return [Assign(self._kind, {path[-1]: _bytes(text)}, path[:-1])]
+                case Kind.FLAG:
+                    return self._flag(path, said)
+                case Kind.MAP:
+                    return list(self._map(path, said))
+                case Kind.HLL:
+                    added = [name for _, names in self._steps(said, ("add",)) for name in names]
+                    return [Observe(tuple(added), self._precision)]
+            return self._set(path, said, ("add", "remove") if kind is Kind.SET else ("add",))
+        except ValueError:  # also a lone surrogate
+            quoted = to_json(said).decode()[:_QUOTED_CHARS_MAX]
+            raise BadRequest(f"Invalid operation on datatype '{kind}': {quoted}") from None
+
+    def _flag(self, path: Path, said: object) -> list[Operation]:
+        if said == "enable":
+            return [Add(self._kind, (ENABLED,), path)]
+        if said == "disable":
+            return [Keep(self._kind, path), Remove(self._kind, (ENABLED,), path)]
+        raise ValueError
+
+    def _set(self, path: Path, said: object, verbs: tuple[str, ...]) -> list[Operation]:
+        steps: list[Operation] = [
+            Add(self._kind, names, path)
+            if verb == "add"
+            else Remove(self._kind, names, path, self._must_exist)
+            for verb, names in self._steps(said, verbs)
+            if names
+        ]
+        only_adds = steps and all(isinstance(step, Add) for step in steps)
+        return steps if only_adds else [Keep(self._kind, path), *steps]
+
+    def _steps(
+        self, said: object, verbs: tuple[str, ...], depth: int = 0
+    ) -> Iterator[tuple[str, tuple[bytes, ...]]]:
+        """What is added to and removed from a set, in the order given."""
+        for part in said if isinstance(said, list) else [said]:
+            if not isinstance(part, dict) or depth > DEPTH_MAX:
+                raise ValueError
+            for name, members in part.items():
+                if name == "update":
+                    yield from self._steps(members, verbs, depth + 1)
+                elif name in verbs:
+                    yield name, self._names([members])
+                elif name.removesuffix("_all") in verbs and isinstance(members, list):
+                    yield name.removesuffix("_all"), self._names(members)
+                else:
+                    raise ValueError
+
+    def _map(self, path: Path, said: object) -> Iterator[Operation]:
+        """Removals come first, so a field that is removed and updated begins anew."""
+        if not isinstance(said, dict) or said.keys() - {"update", "remove"}:
+            raise ValueError
+        if len(path) >= DEPTH_MAX:
+            raise BadRequest(f"maps are nested at most {DEPTH_MAX} deep")
+        updates, removed = said.get("update", {}), said.get("remove", [])
+        if not isinstance(updates, dict):
+            raise ValueError
+        names = self._names(removed if isinstance(removed, list) else [removed])
+        for name in names:
+            _kind_of(name)
+        if names or not updates:
+            yield Keep(self._kind, path)
+        if names:
+            yield Remove(self._kind, names, path, self._must_exist)
+        for field, part in updates.items():
+            name = _bytes(field)
+            yield from self.operations(_kind_of(name), (*path, name), part)
+
+    def _names(self, texts: list[object]) -> tuple[bytes, ...]:
+        self._count(len(texts))
+        return tuple(map(_bytes, texts))
+
+    def _count(self, changes: int) -> None:
+        self._changes += changes
+        if self._changes > CHANGES_MAX + 1:  # the key itself is one
+            raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
+
+
+def _amount(said: object) -> int:
+    if isinstance(said, str) and said in _SIGNS:
+        return _SIGNS[said]
+    sign = 1
+    if isinstance(said, dict):
+        word = "decrement" if "decrement" in said else "increment"
+        sign, said = _SIGNS[word], _only(said, word)
+    if not _is_whole(said) or sign * said not in NUMBERS:
+        raise ValueError
+    return sign * said
+
+
+def _is_whole(said: object) -> TypeGuard[int]:
+    return type(said) is int  # not isinstance: a bool is an int
+
+
+def _only(said: dict[str, object], name: str) -> object:
+    if said.keys() != {name}:
+        raise ValueError
+    return said[name]
+
+
+def _bytes(said: object) -> bytes:
+    if not isinstance(said, str):
+        raise ValueError
+    return said.encode()
+
+
+def _kind_of(name: bytes) -> Kind:
+    kind = field_kind(name)
+    if kind is None:
+        raise BadRequest(
+            f"Invalid map field name '{name.decode()[:_QUOTED_CHARS_MAX]}'\n"
+            "a name ends in _counter, _set, _register, _flag or _map"
+        )
+    return kind
+
+
+def _context(said: object) -> dict[Actor, int] | None:
+    if said is None or said == "":
+        return None
+    try:
+        return dict(decode_context(binascii.a2b_base64(_bytes(said), strict_mode=True)))
+    except (ValueError, CodecError) as error:
+        raise BadRequest('"context" is not a context that was read here') from error
+
+
+def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Of a name that is given twice, only one would have an effect."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError("an object has the same name twice")
+    return found
+
+
+_decode = json.JSONDecoder(object_pairs_hook=_without_repeats).decode

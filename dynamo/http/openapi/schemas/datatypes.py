@@ -1,0 +1,75 @@
+"""Schemas of data types and of operations on them. Pure."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from dynamo.core.buckets.property_rules import DATATYPES
+from dynamo.core.datatypes.content import NUMBERS
+from dynamo.http.openapi.parts import BASE64, FLAG, TEXT, Json, array, named, of, record
+
+_KIND: Final = of("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
+_INTEGER: Final[Json] = {"type": "integer"}
+_AMOUNT: Final[Json] = {**_INTEGER, "minimum": -NUMBERS[-1], "maximum": NUMBERS[-1]}
+_FIELD: Final[Json] = {"type": "string", "pattern": "^.+_(counter|set|register|flag|map)$"}
+_CONTEXT: Final = of("From a read: removals spare what that read did not show.", BASE64)
+
+_ON_SET: Final = {"add": TEXT, "add_all": array(TEXT), "remove": TEXT, "remove_all": array(TEXT)}
+_ON_MAP: Final[Mapping[str, Json]] = {
+    "remove": {"anyOf": [_FIELD, array(_FIELD)]},
+    "update": named("FieldOperations"),
+}
+
+
+def _fields(description: str, **by_kind: Json) -> Json:
+    return {
+        "type": "object",
+        "description": description,
+        "patternProperties": {f"^.+_{kind}$": schema for kind, schema in by_kind.items()},
+        "additionalProperties": False,
+    }
+
+
+SCHEMAS: Final[Mapping[str, Json]] = {
+    "CounterValue": of("A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}),
+    "MapValue": _fields(
+        "The fields of a map; each name ends in the type of its field.",
+        counter=_INTEGER,
+        set=array(TEXT),
+        register=TEXT,
+        flag=FLAG,
+        map=named("MapValue"),
+    ),
+    "Datatype": record(
+        "The value of a data type.",
+        {"type": _KIND, "value": {"anyOf": [_INTEGER, array(TEXT), named("MapValue")]}},
+        context=of("Of a set or map: send it with removals.", BASE64),
+    ),
+    "MissingDatatype": record(
+        "The key has no value.", {"type": _KIND, "error": {"const": "notfound"}}
+    ),
+    "CounterOperation": {
+        "description": "An amount to add.",
+        "anyOf": [
+            _AMOUNT,
+            {"enum": ["increment", "decrement"]},
+            record("Adds.", {"increment": _AMOUNT}),
+            record("Subtracts.", {"decrement": _AMOUNT}),
+        ],
+    },
+    "FieldOperations": _fields(
+        "An operation for each field, which is made if it is missing.",
+        counter=named("CounterOperation"),
+        set=record("On a set.", {}, **_ON_SET),
+        register={"anyOf": [TEXT, record("Assigns.", {"assign": TEXT})]},
+        flag={"enum": ["enable", "disable"]},
+        map=record("On a map.", {}, **_ON_MAP),
+    ),
+    "DatatypeOperation": {
+        "description": "An operation on the bucket type's `datatype`.",
+        "anyOf": [
+            named("CounterOperation"),
+            record("On a set; a gset or hll has no removals.", {}, **_ON_SET, context=_CONTEXT),
+            record("On a map; removals come before updates.", {}, **_ON_MAP, context=_CONTEXT),
+        ],
+    },
+}

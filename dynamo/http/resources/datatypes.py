@@ -1,0 +1,179 @@
+"""The handlers for data types, and for the counters of Riak 1.4."""
+
+from binascii import b2a_base64
+from collections.abc import Awaitable
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.api.api import Api
+from dynamo.api.datatypes import Found
+from dynamo.api.objects import Trace
+from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
+from dynamo.core.codec import encode_context
+from dynamo.core.datatypes.as_objects import as_texts, to_json
+from dynamo.core.datatypes.content import NUMBERS, Kind, Node, Shown
+from dynamo.core.datatypes.operations import Increment, Update
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
+from dynamo.http.datatype_json import parse_update
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.parameters import WHOLE_NUMBER, Parameters
+from dynamo.http.paths import Target
+from dynamo.http.render import DRAWN_BITS, drawn, location, quote, ttl_line
+from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, PLAIN, VARY, Reply, by_stand_ins, text
+from dynamo.http.request import Headers, Request
+from dynamo.http.resources.objects import Objects
+
+OPERATIONS_BYTES_MAX: Final = 4 * 2**20
+"""Size of a body with operations, which are parsed on the event loop."""
+
+_KINDS: Final = {name: Kind(name) for name in DATATYPES}
+_NOT_JSON: Final = text(406, "an operation needs Content-Type: application/json\n")
+_NO_SIBLINGS: Final = text(409, "Counters require bucket property 'allow_mult=true'")
+_NO_AMOUNT: Final = text(
+    400, "the body is the amount: a whole number of 64 bits, such as 1 or -5\n"
+)
+
+
+class Datatypes:
+    """Handlers for the paths of data types. They take the parameters that objects take."""
+
+    def __init__(self, api: Api, objects: Objects, bodies: BodyReader) -> None:
+        self._api = api
+        self._handled = objects.handled
+        self._bodies = bodies
+
+    def read(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """GET or HEAD of a data type."""
+        return self._handled(self._read, request, target, query, takes_ttl=False)
+
+    def update(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """POST of operations. If the path has no key, a random one is made."""
+        return self._handled(self._update, request, target, query)
+
+    def read_counter(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """GET or HEAD of a counter of Riak 1.4."""
+        return self._handled(self._read_counter, request, target, query, takes_ttl=False)
+
+    def increment_counter(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """POST to a counter of Riak 1.4."""
+        return self._handled(self._increment_counter, request, target, query)
+
+    async def _read(
+        self, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
+    ) -> Reply:
+        kind = _kind_in(target, self._property(target, "datatype"))
+        if isinstance(kind, Reply):
+            return kind
+        found = await self._found(target, wanted, trace)
+        reply = _shown(kind, found, wanted)
+        return by_stand_ins(reply) if found.is_from_stand_ins else reply
+
+    async def _update(
+        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
+    ) -> Reply:
+        kind = _kind_in(target, self._property(target, "datatype"))
+        if isinstance(kind, Reply):
+            return kind
+        if not request.derived[_is_json]:
+            return _NOT_JSON
+        body = self._bodies.whole(request) or await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        precision = self._property(target, "hll_precision")
+        update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
+        made = target
+        if not target.key:
+            made = replace(target, key=drawn(self._api.random_bits(DRAWN_BITS)).encode())
+        found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
+        if wanted.return_body:
+            reply = _shown(kind, found, wanted)
+        else:
+            reply = Reply(204, CHANGED.head + ttl_line(found.left_ms))
+        if target.key:
+            return reply
+        return reply._replace(status=201, head=f"Location: {location(made)}\r\n{reply.head}")
+
+    async def _read_counter(
+        self, _request: Request, target: Target, wanted: Parameters, trace: Trace | None
+    ) -> Reply:
+        found = await self._found(target, wanted, trace)
+        reply = NOT_FOUND if found.content is None else _as_number(found)
+        return by_stand_ins(reply) if found.is_from_stand_ins else reply
+
+    async def _increment_counter(
+        self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
+    ) -> Reply:
+        if not self._property(target, "allow_mult"):
+            return _NO_SIBLINGS
+        body = await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        amount = body.strip().decode("latin-1")
+        if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
+            return _NO_AMOUNT
+        update = Update((Increment(Kind.COUNTER, int(amount)),))
+        found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
+        if wanted.return_value:
+            return _as_number(found)
+        return Reply(204, PLAIN + ttl_line(found.left_ms))
+
+    def _property(self, target: Target, name: str) -> object:
+        return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
+
+    def _found(self, target: Target, wanted: Parameters, trace: Trace | None) -> Awaitable[Found]:
+        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
+        return self._api.datatypes.read(key, wanted.asked, timeout_s, trace, wanted.session)
+
+    def _change(
+        self,
+        target: Target,
+        update: Update,
+        wanted: Parameters,
+        trace: Trace | None,
+        *,
+        returns: bool,
+    ) -> Awaitable[Found]:
+        key, timeout_s = Key(target.bucket_type, target.bucket, target.key), self._within_s(wanted)
+        return self._api.datatypes.change(
+            key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
+        )
+
+    def _within_s(self, wanted: Parameters) -> float:
+        """Here, unlike for objects, Riak takes a timeout of 0 for none."""
+        usual_s = self._api.config.request_timeout_s
+        return wanted.within_s(usual_s) if wanted.timeout_ms else usual_s
+
+
+def _kind_in(target: Target, datatype: object) -> Kind | Reply:
+    """The data type of a bucket with this property, or the answer if it has none."""
+    if target.bucket_type == DEFAULT_BUCKET_TYPE:
+        moved = text(301, "Counters in the default bucket-type should use the legacy URL\n")
+        path = f"/buckets/{quote(target.bucket)}/counters/{quote(target.key)}"
+        return moved._replace(head=f"Location: {path}\r\n{moved.head}")
+    if isinstance(datatype, str) and datatype in _KINDS:
+        return _KINDS[datatype]
+    return text(403, "Bucket datatype 'undefined' is not a supported type.\n")
+
+
+def _is_json(headers: Headers) -> bool:
+    return headers.get("Content-Type", "").partition(";")[0].strip().lower() == "application/json"
+
+
+def _value_as(kind: Kind, found: Found) -> Shown:
+    """A key that holds something else, such as a plain object, reads as empty, as in Riak."""
+    content = found.content
+    return (content.root if content and content.kind is kind else Node()).shown(kind)
+
+
+def _shown(kind: Kind, found: Found, wanted: Parameters) -> Reply:
+    if found.content is None:
+        return Reply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
+    said = {"type": kind, "value": as_texts(_value_as(kind, found))}
+    if wanted.include_context and kind in (Kind.SET, Kind.MAP):
+        said["context"] = b2a_base64(encode_context(found.context), newline=False).decode()
+    return Reply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
+
+
+def _as_number(found: Found) -> Reply:
+    return Reply(200, PLAIN + ttl_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found)))

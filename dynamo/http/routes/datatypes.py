@@ -1,0 +1,128 @@
+"""Routes for data types, and for the counters of Riak 1.4."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.http.epoch_header import EPOCH
+from dynamo.http.openapi.answers import (
+    ALWAYS,
+    OF_OBJECT,
+    PRIMARIES,
+    TEXT_BODY,
+    TTL,
+    WITH_BODY,
+    Answers,
+    answer,
+    bodies,
+    json_of,
+    shared,
+)
+from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, WRITING
+from dynamo.http.routes.route import DATATYPES, Route
+
+_TYPED: Final = "/types/{bucket_type}/buckets/{bucket}/datatypes"
+_COUNTER: Final = "/buckets/{bucket}/counters/{key}"
+
+_HEADERS: Final = ("Vary", TTL, PRIMARIES, *OF_OBJECT)
+_READING: Final = (*READING, *ANY_OBJECT, EPOCH)
+_UPDATING: Final = (*WRITING, "r", "pr", *EXPIRING, *ANY_OBJECT, EPOCH)
+
+_VALUE: Final = answer("The value.", json_of("Datatype"), _HEADERS)
+_NUMBER: Final = answer("The value.", bodies(text_plain="CounterValue"), _HEADERS)
+_DONE: Final = answer("It is applied.", None, _HEADERS)
+_NO_KEY: Final = answer(
+    "The key is missing, deleted or expired; or there is no such bucket type.",
+    {**json_of("MissingDatatype"), **TEXT_BODY},
+    _HEADERS,
+)
+_ANY_DATATYPE: Final[Answers] = {
+    "301": answer("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
+    "403": answer("The bucket type has no `datatype`, or another site may ask.", TEXT_BODY),
+    "409": shared("LevelTooLow"),
+}
+_UPDATED: Final[Answers] = {
+    **WITH_BODY,
+    **_ANY_DATATYPE,
+    "404": answer("No such bucket type.", TEXT_BODY),
+    "406": answer("`Content-Type` is not `application/json`.", TEXT_BODY),
+    "412": answer("Without a context, something to remove is not present.", TEXT_BODY),
+}
+_NO_SIBLINGS: Final = answer(
+    "The bucket lacks `allow_mult`, or the cluster is at level 1.",
+    TEXT_BODY,
+    ("X-Dynamo-Acks", "X-Dynamo-Definite"),
+)
+_OPERATION: Final = {
+    "description": "What to do; all of it is applied, or nothing.",
+    "required": True,
+    "content": json_of("DatatypeOperation"),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield Route(
+        "GET",
+        f"{_TYPED}/{{key}}",
+        lambda on: on.datatypes.read,
+        "readDatatype",
+        "Read a counter, set, map, gset or hll: the bucket type's `datatype` says which.",
+        {**ALWAYS, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
+        (*_READING, "include_context"),
+        tag=DATATYPES,
+    )
+    yield Route(
+        "POST",
+        f"{_TYPED}/{{key}}",
+        lambda on: on.datatypes.update,
+        "updateDatatype",
+        "Update a data type; an increment that is sent again counts again.",
+        {**_UPDATED, "200": _VALUE, "204": _DONE},
+        (*_UPDATING, "returnbody", "include_context"),
+        tag=DATATYPES,
+        body=_OPERATION,
+    )
+    yield Route(
+        "POST",
+        _TYPED,
+        lambda on: on.datatypes.update,
+        "createDatatypeAnywhere",
+        "Make a data type under a key that the node draws.",
+        {
+            **_UPDATED,
+            "201": answer("It is made.", json_of("Datatype"), ("Location", *_HEADERS)),
+        },
+        (*_UPDATING, "returnbody", "include_context"),
+        tag=DATATYPES,
+        body=_OPERATION,
+    )
+    yield Route(
+        "GET",
+        _COUNTER,
+        lambda on: on.datatypes.read_counter,
+        "readCounter",
+        "Read a counter of Riak 1.4: one in a bucket without a type.",
+        {
+            **ALWAYS,
+            "200": _NUMBER,
+            "404": answer("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
+            "409": shared("LevelTooLow"),
+        },
+        _READING,
+        tag=DATATYPES,
+    )
+    yield Route(
+        "POST",
+        _COUNTER,
+        lambda on: on.datatypes.increment_counter,
+        "incrementCounter",
+        "Add to a counter of Riak 1.4; a request that is sent again counts again.",
+        {**WITH_BODY, "200": _NUMBER, "204": _DONE, "409": _NO_SIBLINGS},
+        (*_UPDATING, "returnvalue"),
+        tag=DATATYPES,
+        body={
+            "description": "The amount.",
+            "required": True,
+            "content": bodies(text_plain="CounterValue"),
+        },
+    )

@@ -1,0 +1,196 @@
+"""Clients of data types in a world of the swarm, and the rules for what they leave.
+
+tally   a map; each update adds a new member to its set and 1 to its counter. At every read the two
+        agree, so no increment is lost or counts twice unnoticed
+cart    a set of members that are added once. Removals and deletes have the context of a read
+lock    strings that clients set if they are missing: each has at most one winner
+"""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText, Update
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import DynamoError
+from tests.simulation.support.asking import get, key_of
+from tests.simulation.support.checks import Outcome, Violation
+from tests.simulation.support.process import ProcessDied
+
+CLIENTS = 2
+LOCKS = 4
+TIMEOUT_S = 3.0
+
+MEMBERS, COUNT = b"members_set", b"count_counter"
+
+
+async def update(world, at, key, read, write, *operations, context=None, is_ordered=False):
+    """Update at a node; returns the results, or raises what the node raises."""
+    change = Update(operations, context)
+    applied = await world.call(
+        at,
+        lambda node: node.coordinator.update(
+            key, change, read, write, timeout_s=TIMEOUT_S, is_ordered=is_ordered
+        ),
+    )
+    return applied.results
+
+
+def value_in(state):
+    """What a client is shown of a state in which nothing expires."""
+    content = content_of(values_of(state), 0)
+    return content and content.value
+
+
+def keys_in(bucket_type):
+    """The names of the keys that the clients use."""
+    names = ["tally", "cart", *(f"lock{number}" for number in range(LOCKS))]
+    return [f"{bucket_type}/{name}" for name in names]
+
+
+class DatatypeClients:
+    """All of them, with what they were told."""
+
+    def __init__(self, world, plan):
+        self._world, self._plan = world, plan
+        self._rng = world.rng("datatypes")
+        self._tally, self._cart, *self._locks = plan.datatype_keys
+        self._adds = {self._tally: {}, self._cart: {}}
+        self._may_be_removed, self._removed = set(), set()
+        self._winners = Counter()
+        self._violations = []
+        self.seen = Counter()
+
+    async def run(self, until_s):
+        """Let them work."""
+        await asyncio.gather(*(self._client(until_s) for _ in range(CLIENTS)))
+
+    async def _client(self, until_s):
+        world, rng, mix = self._world, self._rng, self._plan.mix
+        while world.loop.time() < until_s:
+            await asyncio.sleep(rng.expovariate(1.0) * mix.pause_s)
+            step = rng.choice([self._count, self._add, self._add, self._remove, self._claim])
+            await step(until_s - world.loop.time())
+
+    async def _count(self, _left_s):
+        member, adds = self._new_member(self._tally)
+        operations = Add(Kind.MAP, (member,), (MEMBERS,)), Increment(Kind.MAP, 1, (COUNT,))
+        adds[member], _ = await self._update(self._tally, *operations)
+        if (state := await self._read(self._tally)) is not None:
+            self._check_tally(value_in(state))
+
+    async def _add(self, _left_s):
+        member, adds = self._new_member(self._cart)
+        adds[member], _ = await self._update(self._cart, Add(Kind.SET, (member,)))
+
+    async def _remove(self, _left_s):
+        state = await self._read(self._cart)
+        members = state is not None and value_in(state)
+        if not members:
+            return
+        await asyncio.sleep(self._rng.choice([0.0, 0.0, 2.0]))
+        if self._rng.random() < 0.3:
+            key, context = key_of(self._cart), state.context()
+            outcome, _ = await self._ask(
+                f"delete {members}",
+                lambda at, read, write: self._world.call(
+                    at,
+                    lambda node: node.coordinator.delete(
+                        key, context, read, write, Conflicts.SIBLINGS, timeout_s=TIMEOUT_S
+                    ),
+                ),
+            )
+        else:
+            members = self._rng.sample(members, (len(members) + 1) // 2)
+            removal = Remove(Kind.SET, tuple(members))
+            outcome, _ = await self._update(self._cart, removal, context=state.seen())
+        if outcome is not Outcome.FAILED:
+            self._may_be_removed.update(members)
+        if outcome is Outcome.ACKNOWLEDGED:
+            self._removed.update(members)
+            self.seen["members removed"] += len(members)
+
+    async def _claim(self, left_s):
+        lock = self._locks[min(max(int(LOCKS * left_s / self._plan.trouble_s), 0), LOCKS - 1)]
+        _, results = await self._update(lock, SetText(b"mine", only_if="missing"))
+        if results is not None:
+            self._winners[lock] += results[0].number
+            self.seen["claims won"] += results[0].number
+
+    def _new_member(self, name):
+        adds = self._adds[name]
+        member = b"%d" % len(adds)
+        adds[member] = Outcome.UNKNOWN
+        return member, adds
+
+    async def _update(self, name, *operations, context=None):
+        how = {"context": context, "is_ordered": self._rng.random() < 0.5}
+        outcome, results = await self._ask(
+            f"update {name} {operations}",
+            lambda at, *quorums: update(
+                self._world, at, key_of(name), *quorums, *operations, **how
+            ),
+        )
+        self.seen[f"updates {outcome.value}"] += 1
+        return outcome, results
+
+    async def _read(self, name):
+        _, state = await self._ask(
+            f"read {name}",
+            lambda at, read, _: get(self._world, at, key_of(name), read, timeout_s=TIMEOUT_S),
+        )
+        return state
+
+    async def _ask(self, what, request):
+        """How a request at any node ended, and its answer."""
+        world, rng, mix = self._world, self._rng, self._plan.mix
+        at = rng.choice(world.names)
+        if not world.machines[at].serving:
+            return Outcome.FAILED, None
+        read, write = rng.choice(mix.read_quorums), rng.choice(mix.write_quorums)
+        n = world.node(at).properties.of(key_of(self._cart)[:2]).n_val
+        write = replace(write, n=n, w=min(write.w, n))
+        read = replace(read, n=n, r=min(read.r, n), sloppy=write.sloppy)
+        outcome, answer = Outcome.UNKNOWN, None
+        try:
+            async with asyncio.timeout(TIMEOUT_S + 1):
+                answer = await request(at, read, write)
+            if write.needed > 1 or not self._plan.has_losses:  # see `plans`
+                outcome = Outcome.ACKNOWLEDGED
+        except DynamoError as error:
+            outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
+        except (ProcessDied, TimeoutError):
+            pass
+        world.trace.note(f"{what} at {at} r={read.r} w={write.w}: {outcome.value}")
+        return outcome, answer
+
+    # -- rules -----------------------------------------------------------------------------------
+
+    def judge(self, final):
+        """The rules that were broken, given each key's state on its replicas in the end."""
+        tally = value_in(final[self._tally])
+        self._check_tally(tally)
+        self._check_members(self._tally, (tally or {}).get(MEMBERS, []), set(), set())
+        cart = value_in(final[self._cart]) or []
+        self._check_members(self._cart, cart, self._may_be_removed, self._removed)
+        # A majority holds only while no disk forgets, and while all count the same replicas.
+        if not (self._plan.has_losses or self._plan.mix.follows_n_val):
+            self._broken("winners", "*", [lock for lock, won in self._winners.items() if won > 1])
+        return self._violations
+
+    def _check_tally(self, tally):
+        if tally and tally[COUNT] != len(tally[MEMBERS]):
+            self._broken("miscounted", self._tally, [tally])
+
+    def _check_members(self, name, members, may_be_removed, removed):
+        adds = self._adds[name]
+        acknowledged = {one for one, outcome in adds.items() if outcome is Outcome.ACKNOWLEDGED}
+        self._broken("lost", name, acknowledged - may_be_removed - set(members))
+        self._broken("resurrected", name, removed & set(members))
+        self._broken("definite", name, [one for one in members if adds[one] is Outcome.FAILED])
+
+    def _broken(self, rule, name, culprits):
+        if culprits:
+            self._violations.append(Violation(rule=rule, key=name, text=f"{sorted(culprits)}"))

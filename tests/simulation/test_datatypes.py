@@ -1,0 +1,219 @@
+"""Updates of data types on whole nodes: splits, replicas that are behind, contested claims."""
+
+import asyncio
+from contextlib import nullcontext
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Delete, Increment, Remove, SetText, Take
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
+from dynamo.node.requests.updates.updater import Updater
+from dynamo.storage.hints.hints import HintStore
+from tests.planted import datatype_bugs as bugs
+from tests.planted.replacing import replaced
+from tests.simulation.support.asking import delete, get, key_of
+from tests.simulation.support.copies import held, holders, primaries
+from tests.simulation.support.datatypes import update, value_in
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+ONE = ReadQuorum(n=3, r=1), WriteQuorum(n=3, w=1)
+TWO = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
+ALL = ReadQuorum(n=3, r=3, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
+
+PLUS_ONE = Increment(Kind.COUNTER, 1)
+THREE = Options(nodes=3, partitions=8)
+NO_REPAIR = replace(THREE, settings=replace(THREE.settings, anti_entropy=False, read_repair=False))
+
+
+async def split(world, side):
+    for one in side:
+        for other in sorted(set(world.names) - set(side)):
+            world.network.cut(one, other, Cut.REFUSE)
+            world.network.cut(other, one, Cut.REFUSE)
+    await asyncio.sleep(3.0)
+
+
+async def value(world):
+    return value_in(await get(world, "n1", KEY, ALL[0]))
+
+
+def without_hints():
+    """Meanwhile, a replica that misses a write misses it for good."""
+    return replaced(HintStore, "merge", lambda _: lambda *_: None)
+
+
+def test_both_sides_of_a_split_count_also_the_one_without_a_primary():
+    async def scenario(world):
+        await world.start_all()
+        owners = primaries(world.node("n1"), KEY)
+        [outsider] = set(world.names) - set(owners)
+        await update(world, outsider, KEY, *ALL, PLUS_ONE)
+        await split(world, owners)
+        for at in [outsider, owners[0], outsider, owners[1], outsider]:
+            await update(world, at, KEY, *ONE, PLUS_ONE)
+        await world.calm()
+        await until(lambda: outsider not in holders(world, KEY), within_s=30.0)
+        return await value(world)
+
+    assert in_world(1, replace(THREE, nodes=4), scenario) == 6
+
+
+@pytest.mark.parametrize("has_context", [True, False])
+def test_an_add_beside_a_delete_survives_alone(has_context):
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *ALL, Add(Kind.SET, (b"old",)))
+        context = (await get(world, "n1", KEY, ALL[0])).context() if has_context else None
+        await split(world, ["n1"])
+        await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"new",)))
+        await delete(world, "n2", KEY, *TWO, context=context)
+        await world.calm()
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == [b"new"]
+
+
+@pytest.mark.parametrize(("bug", "left"), [(nullcontext, 1), (bugs.updates_without_reading, None)])
+def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, left):
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n3", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n3"])
+        with without_hints():
+            await update(world, "n1", KEY, *TWO, Delete())
+        await world.calm()
+        with bug():
+            await update(world, "n3", KEY, *TWO, PLUS_ONE)
+        return await value(world)
+
+    assert in_world(1, NO_REPAIR, scenario) == left
+
+
+def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
+    async def scenario(world):
+        await world.start_all()
+        work = [update(world, at, KEY, *TWO, PLUS_ONE, is_ordered=True) for at in world.names * 4]
+        return sorted(result.number for [result] in await asyncio.gather(*work))
+
+    assert in_world(1, THREE, scenario) == list(range(1, 13))
+
+
+@pytest.mark.parametrize("claim", [SetText(b"mine", only_if="missing"), Take()])
+@pytest.mark.parametrize(
+    ("bug", "winners_max"), [(nullcontext, 1), (bugs.claims_without_a_second_read, 2)]
+)
+def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_max):
+    async def scenario(world):
+        async def wins(at, key, after_s):
+            await asyncio.sleep(after_s)
+            try:
+                [result] = await update(world, at, key, *ONE, claim)
+            except RequestError as error:
+                is_definite = error.definite
+            else:
+                return result.number
+            assert not is_definite
+            return 0
+
+        await world.start_all()
+        winners = []
+        for number in range(12):
+            key = key_of(f"k{number}")
+            if claim == Take():
+                await update(world, "n3", key, *ALL, SetText(b"prize"))
+            both = wins("n1", key, 0.0), wins("n2", key, number**2 * 0.0002)
+            winners.append(sum(await asyncio.gather(*both)))
+        return max(winners)
+
+    with bug():
+        assert in_world(1, THREE, scenario) == winners_max
+
+
+def test_a_minority_refuses_a_claim_whatever_its_quorum():
+    async def scenario(world):
+        await world.start_all()
+        await split(world, ["n1"])
+        with pytest.raises(QuorumError) as refused:
+            await update(world, "n1", KEY, *ONE, SetText(b"mine", only_if="missing"))
+        assert refused.value.definite
+        assert not holders(world, KEY)
+
+    in_world(1, THREE, scenario)
+
+
+def test_an_update_that_changes_nothing_stores_no_key_but_spreads_what_it_found():
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *TWO, Delete())
+        assert not holders(world, KEY)
+        await update(world, "n1", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n1"])
+        with without_hints():
+            await update(world, "n1", KEY, *ONE, Delete())
+        await world.calm()
+        [result] = await update(world, "n1", KEY, *ALL, Delete())
+        assert result.number == 0
+        assert {value_in(decode_siblings(copy)) for copy, _ in held(world, KEY).values()} == {None}
+
+    in_world(1, NO_REPAIR, scenario)
+
+
+def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
+    async def scenario(world):
+        await world.start_all()
+        await split(world, ["n1"])
+        with without_hints():
+            await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"a", b"b")))
+        context = (await get(world, "n1", KEY, ONE[0])).seen()
+        with pytest.raises(DynamoError, match="context") as refused:
+            await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
+        assert refused.value.definite
+        await world.calm()
+        await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
+        await asyncio.sleep(0.1)
+        return await value(world)
+
+    assert in_world(1, NO_REPAIR, scenario) == [b"b"]
+
+
+def test_what_was_read_too_long_ago_is_not_written():
+    """Its values may have been deleted and collected since."""
+
+    def slow(right):
+        async def read_before(updater, request, until_s):
+            found = await right(updater, request, until_s)
+            await asyncio.sleep(1.5)
+            return found
+
+        return read_before
+
+    async def scenario(world):
+        await world.start_all()
+        with replaced(Updater, "_read_before", slow), pytest.raises(DeadlineExceeded):
+            await update(world, "n1", KEY, *TWO, PLUS_ONE)
+        assert not holders(world, KEY)
+
+    settings = replace(THREE.settings, replica_timeout_s=1.0)
+    cluster = replace(THREE.cluster, stragglers_s_max=1.0)
+    in_world(1, replace(THREE, cluster=cluster, settings=settings), scenario)
+
+
+def test_a_cluster_of_level_1_refuses_updates():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 1
+        await world.start_all()
+        with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
+            await update(world, "n1", KEY, *TWO, PLUS_ONE)
+        assert not holders(world, KEY)
+
+    in_world(1, THREE, scenario)

@@ -1,0 +1,176 @@
+"""Data types over HTTP, at one node. Riak's recorded answers are in `tests/conformance/`."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.operations import DEPTH_MAX
+from dynamo.core.datatypes.updates import MEMBERS_MAX, state_after_update
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import BadRequest
+from dynamo.http.datatype_json import parse_update
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import talking
+
+JSON = {"Content-Type": "application/json"}
+KINDS = "counter", "set", "map", "hll", "gset"
+
+
+class Typed:
+    """The key `k` of the bucket `b` in each type."""
+
+    def __init__(self, talk):
+        self.talk = talk
+
+    async def post(self, kind, said, query="", **headers):
+        body = said if isinstance(said, bytes) else json.dumps(said).encode()
+        path = f"/types/{kind}/buckets/b/datatypes/k?{query}"
+        return await self.talk.ask("POST", path, {**JSON, **headers}, body)
+
+    async def get(self, kind, query=""):
+        return await self.talk.get(f"/types/{kind}/buckets/b/datatypes/k?{query}")
+
+    async def read(self, kind):
+        return json.loads((await self.get(kind)).body)
+
+
+@asynccontextmanager
+async def typed():
+    async with running() as node, talking(node) as talk:
+        for kind in KINDS:
+            created = json.dumps({"props": {"datatype": kind}}).encode()
+            await talk.ask("PUT", f"/admin/bucket-types/{kind}", body=created)
+            await talk.ask("POST", f"/admin/bucket-types/{kind}/activate", body=b"")
+        yield Typed(talk)
+
+
+def nested(depth):
+    return {"update": {"m_map": nested(depth - 1)} if depth else {"n_counter": 1}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "said"),
+    [
+        *(("counter", said) for said in (1.5, True, "1", 2**63, {"increment": 1, "decrement": 1})),
+        *(("set", said) for said in (5, {"add": ["a"]}, {"add_all": "a"}, {"add": "\ud800"})),
+        ("set", {"add": "a", "context": "bm8="}),
+        ("set", {"add_all": ["a"] * (2 * MEMBERS_MAX + 1)}),
+        ("set", b'{"add": "a", "add": "b"}'),
+        ("set", b"[" * 100_000),
+        ("set", b"\xff"),
+        ("gset", {"remove": "a"}),
+        ("hll", {"remove_all": ["a"]}),
+        *(("map", {"update": {name: 1}}) for name in ("n", "_counter", "n_gset", "f_flag")),
+        ("map", {"update": {"m_map": {"context": ""}}}),
+        ("map", {"remove": "nameless"}),
+        ("map", nested(DEPTH_MAX)),
+    ],
+    ids=lambda said: repr(said)[:30],
+)
+def test_what_is_no_operation_is_refused(kind, said):
+    body = said if isinstance(said, bytes) else json.dumps(said).encode()
+    with pytest.raises(BadRequest):
+        parse_update(body, Kind(kind), 14)
+
+
+_WORDS = "add add_all remove remove_all update increment assign enable disable context"
+_NAMES = st.sampled_from([*_WORDS.split(), "n_counter", "s_set", "r_register", "f_flag", "m_map"])
+_DOCUMENTS = st.recursive(
+    _NAMES | st.integers(-2, 2) | st.none(),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(_NAMES, inner, max_size=2),
+    max_leaves=6,
+)
+
+
+@given(kind=st.sampled_from(KINDS), said=_DOCUMENTS)
+def test_any_json_is_refused_or_makes_a_key_of_the_bucket_s_kind(kind, said):
+    try:
+        update = parse_update(json.dumps(said).encode(), Kind(kind), 4)
+    except BadRequest:
+        return
+    state = state_after_update(EMPTY, b"a" * 8, 0, update, 0, 2**20).state
+    assert content_of(values_of(state), 0).kind == kind
+
+
+async def test_fields_that_are_emptied_stay_and_one_that_is_removed_and_updated_begins_anew():
+    async with typed() as keys:
+        first = {"s_set": {"add": "é"}, "f_flag": "enable", "n_counter": 5, "m_map": nested(0)}
+        await keys.post("map", {"update": first})
+        second = {
+            "s_set": {"remove": "é"},
+            "f_flag": "disable",
+            "n_counter": "decrement",
+            "m_map": {"remove": "n_counter"},
+        }
+        told = await keys.post("map", {"remove": "n_counter", "update": second}, "returnbody=true")
+        value = {"f_flag": False, "m_map": {}, "n_counter": -1, "s_set": []}
+        assert json.loads(told.body) == await keys.read("map")
+        assert json.loads((await keys.get("map", "include_context=false")).body) == {
+            "type": "map",
+            "value": value,
+        }
+        assert (await keys.post("map", nested(DEPTH_MAX - 1))).status == 204
+
+
+async def test_a_refused_request_changes_nothing():
+    async with typed() as keys:
+        await keys.post("set", {"add": "a"})
+        await keys.post("counter", 2**63 - 1)
+        too_many = {"add_all": [str(number) for number in range(MEMBERS_MAX)]}
+        answers = [
+            await keys.post("set", {"add": "b", "remove": "missing"}),
+            await keys.post("set", too_many),
+            await keys.post("set", {"add": "b"}, "ttl_s=-1"),
+            await keys.post("set", {"add": "b"}, **{"Content-Type": "text/plain"}),
+            await keys.post("counter", 1),
+        ]
+        assert [told.status for told in answers] == [412, 400, 400, 406, 400]
+        assert (await keys.read("set"))["value"] == ["a"]
+        assert (await keys.read("counter"))["value"] == 2**63 - 1
+
+
+async def test_a_ttl_stays_through_updates_and_a_touch_changes_it():
+    async def left_s():
+        return float((await keys.get("counter")).headers.get("x-dynamo-ttl", "inf"))
+
+    async with typed() as keys:
+        told = await keys.post("counter", 1, "ttl_s=100")
+        assert 90 < float(told.headers["x-dynamo-ttl"]) <= 100
+        await keys.post("counter", 1)
+        assert 90 < await left_s() <= 100
+        await keys.talk.ask("POST", "/types/counter/buckets/b/keys/k/touch?ttl_s=500", body=b"")
+        assert 490 < await left_s() <= 500
+        await keys.post("counter", 1, "ttl_s=0")
+        assert (await left_s(), (await keys.read("counter"))["value"]) == (float("inf"), 3)
+
+
+async def test_a_data_type_is_an_object_under_keys_and_a_plain_object_is_never_overwritten():
+    path = "/types/set/buckets/b/keys/k"
+    async with typed() as keys:
+        await keys.talk.put(path, b"plain", Content_Type="application/riak_set")
+        assert (await keys.post("set", {"add": "a"})).status == 400
+        assert (await keys.talk.get(path)).body == b"plain"
+        await keys.talk.ask("DELETE", path)
+        told = await keys.post("set", {"add": "a"}, **{"X-Dynamo-Session": "new"})
+        assert (told.status, "x-dynamo-session" in told.headers) == (204, True)
+        told = await keys.talk.get(path)
+        assert (told.headers["content-type"], told.body) == ("application/riak_set", b'["a"]')
+        await keys.talk.put(path, b"beside it")
+        assert (await keys.talk.get(path)).status == 300
+        assert (await keys.read("set"))["value"] == ["a"]
+
+
+async def test_a_counter_of_riak_1_4_needs_siblings_and_a_number():
+    async with running() as node, talking(node) as talk:
+        path = "/buckets/b/counters/k?returnvalue=true"
+        assert (await talk.ask("POST", path, body=b"1")).status == 409
+        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
+        bodies = b"+7\n", b"", b"x", b"9" * 30, b"-2"
+        answers = [await talk.ask("POST", path, body=body) for body in bodies]
+        assert [told.status for told in answers] == [200, 400, 400, 400, 200]
+        assert answers[-1].body == b"5"
