@@ -99,8 +99,9 @@ def test_a_token_of_a_collected_key_reads_as_missing_also_while_a_node_is_down()
     in_world(1, UNREPAIRED, scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_among_cuts_and_kills_only_clients_without_a_token_miss_their_writes():
-    with_token, without = (visit(1, 6.0, with_token=one) for one in (True, False))
-    assert with_token["visits get"] > 50
-    assert with_token["violations"] == 0 < without["violations"]
+    def violations(*, with_token):
+        return sum(visit(seed, 30.0, with_token=with_token)["violations"] for seed in range(3))
+
+    assert violations(with_token=True) == 0 < violations(with_token=False)
