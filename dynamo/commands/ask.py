@@ -74,7 +74,7 @@ async def locate(target: Target, console: Console, *, as_json: bool) -> Exit:
 
 
 def _row(holder: Holder, role: str) -> tuple[str, str, str, str]:
-    return holder.node, role, holder.http, holder.opinion
+    return holder.node, role, holder.http or "?", holder.opinion
 
 
 async def get(
