@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.search import SEARCH
+from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.simulation
 
 SOMETIMES = (
     *(f"trouble {kind}" for kind in LINKS + MACHINES + DISKS + LOSSES),
+    f"trouble {FULL_IN_MOVE}",
     "writes ok",
     "writes fail",
     "writes info",

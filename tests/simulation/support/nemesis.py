@@ -5,7 +5,7 @@ of the same link), which is nothing that could not happen.
 
     links       cut, isolate, split, bridge, ring, swizzle, flap, reset
     machines    kill, power, freeze, clock
-    disks       full, flush
+    disks       full, flush, full in move
     losses      wipe, tail, rot: what was durable is gone; on one machine of a world at most
 
 The shapes of cuts are Jepsen's; "swizzle" is FoundationDB's: links stop one by one and come back
@@ -17,10 +17,12 @@ import random
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Fault
+from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move
 from tests.simulation.support.links import Cut
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.world import SUPERVISED_S, Machine, World
@@ -88,6 +90,7 @@ class Nemesis:
             "freeze": self._freeze,
             "clock": self._turn_clock,
             "full": self._fill_disk,
+            FULL_IN_MOVE: partial(fill_in_move, world),
             "flush": self._fail_flush,
             "wipe": self._wipe,
             "tail": self._lose_tail,

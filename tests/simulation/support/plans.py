@@ -19,6 +19,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.support.operators import Changes
@@ -107,6 +108,8 @@ def draw(seed: int) -> Plan:
     if rng.random() < 0.5:  # the smallest waves
         settings = replace(plan.options.settings, wave_bytes_max=1)
         plan = replace(plan, options=replace(plan.options, settings=settings))
+    if random.Random(f"{seed}/full disks").random() < 0.3:
+        faults += [FULL_IN_MOVE] * (1 + len(faults) // 2)
     return replace(plan, troubles=replace(troubles, kinds=faults), reshapes=reshapes)
 
 

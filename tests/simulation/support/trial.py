@@ -31,6 +31,7 @@ from tests.simulation.support.copies import (
     wrong_ledgers,
     wrong_trees,
 )
+from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.history import History
 from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
 from tests.simulation.support.newest import check_newest
@@ -111,7 +112,7 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     """
     options = replace(plan.options, keep_all=keep_all)
     small_queue = options.settings.queued_bytes_max <= QUEUED_BYTES_MAX
-    bad_disks = small_queue or {*DISKS, *LOSSES} & set(plan.troubles.kinds)
+    bad_disks = small_queue or {*DISKS, *LOSSES, FULL_IN_MOVE} & set(plan.troubles.kinds)
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
     return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
 
