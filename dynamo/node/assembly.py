@@ -29,12 +29,15 @@ from dynamo.node.membership.bucket_types import BucketTypes
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.gate import Gate
 from dynamo.node.membership.joining import Joining
+from dynamo.node.membership.marks import Marks
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.upgrade import Upgrade
+from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Part
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
@@ -86,6 +89,8 @@ class Assembly(ABC):
         statistics: takes the figures of the doors, and reports all.
         reports: about this node and about the cluster, for operators.
         removal: removes other nodes.
+        gate: refuses strangers, disks from the past and removed nodes.
+        witnesses: the nodes that have found this one's disk in order.
         upgrade: raises the level of the cluster.
         plans: changes the members.
         elasticity: this node's part in moves of partitions.
@@ -125,8 +130,7 @@ class Assembly(ABC):
         self.stats = Stats(self._loop.time)
         self._engine = engine
         self._tasks = Tasks(tasks_max=TASKS_MAX)
-        self._lineages = lineage
-        self._lineage = begin(lineage, rng.randbytes(START_BYTES))
+        started = begin(lineage, rng.randbytes(START_BYTES))
 
         # The order matters: later parts use earlier ones, and some draw from `rng`.
         self.view = self._make_view()
@@ -137,13 +141,25 @@ class Assembly(ABC):
         self._memory = FactStore(engine, self.view.facts)
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
+        self._marks = Marks(
+            self.view, engine, lineage, started, lambda *request: self.dispatch.send(*request)
+        )
+        self.gate = Gate(
+            self.view,
+            engine,
+            self._marks,
+            self.stores.refill,
+            self._loop.time,
+            disk=lambda: self.elasticity.voter.id,
+        )
+        self.witnesses = Witnesses(self.view, self.gate, self.stores.refill)
         self.links = self._make_links(wire, frame_bytes_max)
         self._epochs = Epochs(self.view, self._memory, self.links.peers)
         self._transfer = self._make_transfer()
         self._own = self._make_own_record()
         self._restore = self._make_restore(backup)
         self.dispatch: Dispatch = Dispatch(
-            self.view, self._epochs, self._transfer, self._own, self._restore
+            self.view, self._epochs, self._transfer, self._own, self._restore, self.witnesses
         )
         self._send = self.dispatch.send
         publisher = Publisher(self.view, self._memory, self.links.gossip)
@@ -170,12 +186,15 @@ class Assembly(ABC):
         self.listing = self._make_listing()
         self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
-        self.removal = Removal(self.view, publisher)
+        self.removal = Removal(self.view, publisher, self.links.peers, self.gate)
 
         self._parts: list[Part] = [
             self._tasks,
             self._memory,
             self._own,
+            self._marks,
+            self.gate,
+            self.removal,
             self._time,
             self.stores,
             self.replica,
@@ -256,7 +275,8 @@ class Assembly(ABC):
             self._loop.time,
             self.cluster,
             self.config,
-            self._lineage,
+            self._marks.lineage,
+            self.gate,
             handle=lambda *request: self.dispatch.handle(*request),
             program=lambda: self.upgrade.program(),
             frame_bytes_max=frame_bytes_max,
@@ -275,13 +295,14 @@ class Assembly(ABC):
         return OwnRecord(
             self.view,
             self.links.peers,
+            self.gate,
             self.stores.refill,
             self._loop.time,
             rpc=self.config.advertised_rpc,
             http=self.config.advertised_http,
             weight=self.config.weight,
             zone=self.config.zone,
-            start=self._lineage.last_start,
+            start=self._marks.lineage.last_start,
             data_dir=self.config.data_dir,
             refused_s_max=self._name_taken_s_max,
         )
@@ -306,6 +327,7 @@ class Assembly(ABC):
             self.config,
             requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
             take_writes=self.replica.take_writes,
+            has_witnesses=lambda: self.witnesses.are_enough,
             on_founding=self.upgrade.found,
         )
 

@@ -68,6 +68,7 @@ class Elasticity:
         *,
         requests_at_work: Callable[[], int],
         take_writes: Callable[[bool], None],
+        has_witnesses: Callable[[], bool],
         on_founding: Callable[[int], Awaitable[None]],
     ) -> None:
         self._view = view
@@ -79,7 +80,13 @@ class Elasticity:
         self._on_founding = on_founding
         self._founding_tries = 0
         pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
-        self.voter = Voter(view, engine, rng, disk_was_lost=stores.refill.disk_was_lost)
+        self.voter = Voter(
+            view,
+            engine,
+            rng,
+            disk_was_lost=stores.refill.disk_was_lost,
+            has_witnesses=has_witnesses,
+        )
         copier = PartitionCopier(
             view, stores.trees, stores.objects, pulling, send, call_timeout_s=timeout_s
         )

@@ -104,10 +104,12 @@ class Node(Assembly):
 
         Raises:
             OSError: the address for peers cannot be used.
-            StartupError: an operator removed this node, or it runs at another address.
+            StartupError: it was removed or shut out, or it runs at another address.
             StorageError: the disk cannot be read.
         """
-        await forget_originals(self._lineage, self._lineages, self._memory)
+        if self._own.displaced:
+            raise StartupError(self._own.displaced)
+        await forget_originals(self._marks, self._memory)
         for fact in self._memory.load():
             try:
                 self.view.learn(fact)

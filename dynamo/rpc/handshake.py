@@ -6,30 +6,32 @@
                 last known start of the dialler, extras]
                [version, false, reason, whether trying again is pointless,
                 address of another process with the dialler's node id,
-                last known start of the dialler, ...]
+                last known start of the dialler, extras]
 
 Each is the first frame of its direction. The version and the first three parts of an answer never
 change place, so that any two versions can tell each other why they cannot talk. Whatever is new
 goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
-`Program`. A reason names both nodes, because both log it.
+`Program`, and the encoded `Standing` by which the `Gate` judges the other end. A refusal has it
+only if the gate refused. A reason names both nodes, because both log it.
 
-Starts distinguish two processes with one node id (`instances.py`), and a copy of a data directory
-from its original (`core/cluster/lineage.py`): each side sends the last start that it knows of the
-other, and the other checks whether that was its own.
+Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
+original (`core/cluster/lineage.py`). They are all that release 0.1.0 can be judged by.
 
 Requests carry their age relative to the hello (`transit.py`).
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import msgpack
+import msgspec
 
 from dynamo.config import BUCKET_SETTINGS
 from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.lineage import Lineage, is_of_original
-from dynamo.core.cluster.membership import MemberRecord
+from dynamo.core.cluster.lineage import Lineage, Mark, is_of_original
+from dynamo.core.cluster.membership import MemberRecord, MemberState
+from dynamo.core.cluster.standing import Standing
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
@@ -47,6 +49,16 @@ request has an effect later than its timeout plus this time after it was sent.""
 _SHOWN_CHARS = 120
 
 
+class Gate(Protocol):
+    """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
+
+    def standing(self, peer: NodeId) -> Standing | None:
+        """What this node says to a peer."""
+
+    def judge(self, peer: NodeId, theirs: Standing | None, *, is_answer: bool) -> str:
+        """Why this node does not talk to a peer, by its hello or its answer; "" if it does."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
     """A node's own part of every handshake.
@@ -58,6 +70,7 @@ class Identity:
         lineage: the lineage of its data directory; the last start is that of this process.
         address: where peers reach it.
         record_of: returns the record that it has of a node.
+        gate: judges other nodes.
         program: returns its version and levels.
     """
 
@@ -67,6 +80,7 @@ class Identity:
     lineage: Lineage
     address: str
     record_of: Callable[[NodeId], MemberRecord | None]
+    gate: Gate
     program: Callable[[], Program] = Program
 
     def last_start_of(self, node: NodeId) -> bytes:
@@ -81,6 +95,7 @@ class Process(NamedTuple):
     start: bytes
     address: str
     program: Program = Program()
+    standing: Standing | None = None
 
 
 class Judgement(NamedTuple):
@@ -92,6 +107,7 @@ class Judgement(NamedTuple):
         incompatible: refused for settings, a version or data that two nodes must have in common.
         process: the dialler's process; None if it is refused.
         name_taken_at: address of another process with the dialler's id, if it is refused for that.
+        standing: for the answer, if the gate was asked.
     """
 
     node: NodeId | None
@@ -99,13 +115,15 @@ class Judgement(NamedTuple):
     incompatible: bool = False
     process: Process | None = None
     name_taken_at: str = ""
+    standing: Standing | None = None
 
 
 def hello(me: Identity, wanted: NodeId) -> bytes:
     """The dialler's frame."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
-    return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, _extras(me))))
+    extras = me.program()._asdict() | _with(me.gate.standing(wanted))
+    return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
 def judge(me: Identity, body: Body) -> Judgement:
@@ -139,14 +157,17 @@ def judge(me: Identity, body: Body) -> Judgement:
             raise ProtocolError("a hello has nine parts")
     if not is_node_id(dialler) or not is_node_id(wanted):
         raise ProtocolError("a hello names two nodes")
-    node = NodeId(dialler)
+    node, theirs = NodeId(dialler), _standing_in(more)
     if cluster != me.cluster:
-        ours, theirs = _shown(me.cluster), _shown(cluster)
-        return Judgement(node, f"{me.node_id} is of cluster {ours}, {dialler} of {theirs}")
+        refusal = f"{me.node_id} is of cluster {_shown(me.cluster)}, {node} of {_shown(cluster)}"
+        # A dialler that has a cluster goes on: this node may have taken the address of its peer.
+        is_new = theirs is not None and not theirs.epoch
+        return Judgement(node, f"{refusal}: [cluster] name must be equal on all nodes", is_new)
     if fingerprint != me.cluster_fingerprint:
         return Judgement(node, _settings_refusal(me, fingerprint, dialler), incompatible=True)
     if wanted != me.node_id:
-        return Judgement(node, f"{dialler} dialled {wanted}, but {me.node_id} listens there")
+        advice = "correct the id or the address in [node] seeds or peer_addresses"
+        return Judgement(node, f"{node} dialled {wanted}, but {me.node_id} listens there: {advice}")
     if is_of_original(my_start, me.lineage.originals) or is_of_original(
         me.last_start_of(node), originals
     ):
@@ -155,14 +176,35 @@ def judge(me: Identity, body: Body) -> Judgement:
         return Judgement(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
-    program = _program_in(more)
-    if refusal := _level_refusal(me, node, program):
+    return _admit(me, node, Process(start, _printable(address), _program_in(more), theirs))
+
+
+def _admit(me: Identity, node: NodeId, process: Process) -> Judgement:
+    mine = me.gate.standing(node)
+    if refusal := me.gate.judge(node, process.standing, is_answer=False):
+        return Judgement(node, refusal, standing=mine)
+    if refusal := _level_refusal(me, node, process.program):
         return Judgement(node, refusal, incompatible=True)
-    return Judgement(node, "", process=Process(start, _printable(address), program))
+    return Judgement(node, "", process=process, standing=mine)
 
 
-def _extras(me: Identity) -> dict[str, object]:
-    return me.program()._asdict()
+def _with(standing: Standing | None) -> dict[str, object]:
+    return {} if standing is None else {"standing": msgspec.msgpack.encode(standing)}
+
+
+def _standing_in(more: list[object]) -> Standing | None:
+    """The standing in the last parts of a hello or an answer.
+
+    Raises:
+        ProtocolError: it is malformed.
+    """
+    match more:
+        case [{"standing": bytes(encoded)}, *_]:
+            try:
+                return msgspec.msgpack.decode(encoded, type=Standing)
+            except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+                raise ProtocolError(f"no standing: {error!s:.100}") from error
+    return None
 
 
 def _program_in(more: list[object]) -> Program:
@@ -193,7 +235,7 @@ def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> Judgement:
         " one a copy of the other"
     )
     record = me.record_of(dialler)
-    if record is None or str(record.rpc) != address:
+    if record is None or str(record.rpc) != address or record.state is MemberState.REMOVED:
         return Judgement(dialler, refusal)
     # The dialler runs at the address of a member, so it should belong to this cluster.
     advice = "restore all nodes from the backup, or start this one with an empty data directory"
@@ -212,7 +254,8 @@ def _settings_refusal(me: Identity, fingerprint: str, dialler: str) -> str:
         )
     return (
         f"{me.node_id} has the cluster settings {_shown(me.cluster_fingerprint)},"
-        f" {dialler} has {_shown(fingerprint)}"
+        f" {dialler} has {_shown(fingerprint)}: [cluster] partitions and stragglers_s_max must be"
+        " equal on all nodes"
     )
 
 
@@ -220,17 +263,23 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
     return [part for part in fingerprint.split(" ") if not part.startswith(f"{BUCKET_SETTINGS}=")]
 
 
-def welcome(me: Identity, last_start: bytes = b"") -> bytes:
+def welcome(me: Identity, last_start: bytes = b"", standing: Standing | None = None) -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
-    return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, _extras(me))))
+    extras = me.program()._asdict() | _with(standing)
+    return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, extras)))
 
 
 def refuse(
-    refusal: str, *, incompatible: bool = False, name_taken_at: str = "", last_start: bytes = b""
+    refusal: str,
+    *,
+    incompatible: bool = False,
+    name_taken_at: str = "",
+    last_start: bytes = b"",
+    standing: Standing | None = None,
 ) -> bytes:
     """The listener's frame that refuses a dialler."""
-    why = (refusal, incompatible, name_taken_at, last_start)
+    why = (refusal, incompatible, name_taken_at, last_start, _with(standing))
     return frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
@@ -249,7 +298,10 @@ def check_answer(me: Identity, body: Body, wanted: NodeId) -> Process:
             raise ProtocolError("an answer to a hello has three parts")
     of_another_version = version != PROTOCOL_VERSION
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
-    outdated = me.lineage.is_behind(my_start)
+    outdated = me.lineage.is_behind(Mark(my_start))
+    theirs = None if of_another_version else _standing_in(more[3:])
+    is_judged = text == wanted if welcomed else theirs is not None
+    refusal = me.gate.judge(wanted, theirs, is_answer=True) if is_judged else ""
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
         raise HandshakeRefused(
@@ -262,14 +314,15 @@ def check_answer(me: Identity, body: Body, wanted: NodeId) -> Process:
         raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
     if text != wanted:
         raise HandshakeRefused(f"{_shown(text)} listens where {wanted} was dialled")
-    if me.lineage.lacks(my_start):
-        raise HandshakeRefused(_other_data_refusal(me.node_id, known_by=wanted), outdated=outdated)
+    if refusal or me.lineage.lacks(my_start):
+        refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
+        raise HandshakeRefused(refusal, outdated=outdated)
     match more:
         case [bytes(start), str(address), bytes(), *extras]:
             program = _program_in(extras)
             if refusal := _level_refusal(me, wanted, program):
                 raise HandshakeRefused(refusal, incompatible=True)
-            return Process(start, _printable(address), program)
+            return Process(start, _printable(address), program, theirs)
     raise ProtocolError("a welcome has six parts")
 
 

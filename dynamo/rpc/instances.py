@@ -79,8 +79,12 @@ class Instances:
 
     def end_below(self, level: int) -> None:
         """End the connections of programs that do not know a level."""
+        self.end(lambda claim: claim.process.program.can < level)
+
+    def end(self, is_refused: Callable[[Claim], bool]) -> None:
+        """End the connections that are not wanted any more."""
         for claim in [claim for claims in self._claims.values() for claim in claims]:
-            if claim.process.program.can < level:
+            if is_refused(claim):
                 claim.end()
 
     def leave(self, claim: Claim) -> None:

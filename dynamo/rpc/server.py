@@ -179,7 +179,7 @@ class _PeerConnection(Connection):
     def handle_hello(self, body: Body) -> None:
         identity = self._server.identity
         now_s = self._loop.time()
-        node, refusal, incompatible, process, taken_at = judge(identity, body)
+        node, refusal, incompatible, process, taken_at, standing = judge(identity, body)
         last_start = b"" if node is None else identity.last_start_of(node)
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
@@ -189,9 +189,9 @@ class _PeerConnection(Connection):
             if rival is None:
                 self._claim = claim
                 self._transit = Transit(now_s)
-                self.write(welcome(identity, last_start))
+                self.write(welcome(identity, last_start, standing))
                 return
-            taken_at = rival.process.address
+            taken_at, standing = rival.process.address, None
             refusal = f"{node} runs already at {taken_at}"
         self._server.refused += 1
         self._server.warnings.log(
@@ -207,6 +207,7 @@ class _PeerConnection(Connection):
                 incompatible=incompatible,
                 name_taken_at=taken_at,
                 last_start=last_start,
+                standing=standing,
             )
         )
         self.close()

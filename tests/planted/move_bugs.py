@@ -85,6 +85,10 @@ def a_stand_in_replaces_a_refusal():
     return replaced(writes, "PlacementPassed", lambda _: None)
 
 
+def a_vote_needs_no_witnesses():
+    return replaced(voter.Voter, "vouched_id", lambda _: property(lambda one: one.id))
+
+
 def a_promise_is_forgotten():
     return replaced(voter, "encode_promises", lambda right: lambda promises: right(Promises()))
 

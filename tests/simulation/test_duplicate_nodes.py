@@ -5,14 +5,18 @@ import asyncio
 import pytest
 
 from dynamo.core.ids import Address, NodeId
+from dynamo.node.placement.steering import Steering
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
 from tests.simulation.support.world import RPC_PORT, Options, World, until
 
 pytestmark = pytest.mark.simulation
 
 REFUSED_S_MAX = 12.0
 """A newcomer has given up after this."""
+
+TWICE = "another process runs under this node_id: stop one of the two"
 
 
 def rpc(name: str) -> str:
@@ -70,19 +74,34 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
     in_world(seed, Options(nodes=3), scenario)
 
 
-@pytest.mark.slow
-def test_two_that_joined_while_the_network_was_split_both_say_so_and_do_not_fight() -> None:
+async def both_join(world: World) -> NodeId:
+    """A second n1 joins while the network is split, which then heals."""
+    await world.start_all()
+    twin = world.add_twin("n1")
+    split(world, ("n1", "n2"), (twin, "n3"), Cut.DROP)
+    await world.start(twin)
+    await until(lambda: world.machines[twin].serving, within_s=20)
+    world.network.heal_all()
+    return twin
+
+
+def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_disk_stays():
     async def scenario(world: World) -> None:
-        await world.start_all()
-        twin = world.add_twin("n1")
-        sides = (("n1", "n2"), (twin, "n3"))
-        for one in sides[0]:
-            for other in sides[1]:
-                world.network.cut(one, other, Cut.DROP)
-                world.network.cut(other, one, Cut.DROP)
-        await world.start(twin)
-        await until(lambda: world.machines[twin].serving, within_s=20)
-        world.network.heal_all()
+        twin = await both_join(world)
+        await asyncio.sleep(60)
+        listed = world.node("n2").view.placement.members["n1"].voter
+        for name in ("n1", twin):
+            assert world.machines[name].serving == (world.node(name).elasticity.voter.id == listed)
+
+    in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
+
+
+@pytest.mark.slow
+def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(monkeypatch) -> None:
+    monkeypatch.setattr(Steering, "_has_turn", lambda *_: False)
+
+    async def scenario(world: World) -> None:
+        twin = await both_join(world)
         for at, other in (("n1", twin), (twin, "n1"), ("n2", twin), ("n3", "n1")):
             await until(lambda at=at: bool(seen_twice(world, at)), within_s=10)
             assert seen_twice(world, at) == {"n1": rpc(other)}
@@ -95,8 +114,7 @@ def test_two_that_joined_while_the_network_was_split_both_say_so_and_do_not_figh
         world.crash(twin)
         await world.all_well()
 
-    said = "another process runs under this node_id: stop one of the two"
-    in_world(1, Options(nodes=3, seeds=3), scenario, excused=[said])
+    in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
 
 
 def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:

@@ -458,7 +458,8 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
         world.machines["n5"].seeds = {"n1": "n1"}
         await world.start("n5")
         await asyncio.sleep(5)
-        assert "n5" in world.node("n1").view.reachable
+        assert world.node("n5").gate.strangers == ["n1"]
+        assert world.node("n1").view.peers() == {"n2", "n3"}
         assert {node.ring.nodes for node in world.running()} == {("n1", "n2", "n3"), ("n4", "n5")}
         await check_all_there(world)
 

@@ -203,7 +203,8 @@ def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
             await changed(world, Changes(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
-    check_found(move_bugs.a_promise_is_forgotten, story)
+    with move_bugs.a_vote_needs_no_witnesses():  # which would cover for it
+        check_found(move_bugs.a_promise_is_forgotten, story)
 
 
 def test_a_leaver_that_ends_with_hints_takes_the_only_copy_of_a_write_with_it():

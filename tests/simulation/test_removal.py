@@ -7,7 +7,7 @@ from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, NotReady, StartupError
+from dynamo.errors import BadRequest, NotReady, PeerError, StartupError
 from dynamo.node.calls import call
 from dynamo.node.node import Node
 from dynamo.rpc.messages.base import Reply
@@ -105,7 +105,13 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
     in_world(1, FOUR, scenario)
 
 
-def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have() -> None:
+@pytest.mark.parametrize(("is_old", "error"), [(False, PeerError), (True, NotReady)])
+def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
+    is_old, error, monkeypatch
+) -> None:
+    if is_old:  # release 0.1.0 sends no standing
+        monkeypatch.setattr("dynamo.rpc.handshake._with", lambda _standing: {})
+
     async def scenario(world: World) -> None:
         await world.start_all()
         there = world.node(N1)
@@ -120,8 +126,9 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
             there.view.learn(record.removed().to_fact())
             return await call(node.dispatch.send, N1, ReplicaPut(key, state, ""), 2.0)
 
-        with pytest.raises(NotReady, match="n3 was removed"):
+        with pytest.raises(error):
             await world.call(N3, write)
+        await until(lambda: not world.node(N3).serving, within_s=5)
         assert there.stores.of(key) == (None, {})
 
     in_world(1, FOUR, scenario)

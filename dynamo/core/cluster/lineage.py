@@ -1,20 +1,37 @@
-"""The lineage of a data directory, which tells it apart from its copies.
+"""The lineage of a data directory, which shows whether its cluster has moved past it.
 
-A copy equals its original until a node starts on one of them. Each start draws a random number and
-adds it to a list in the directory, and the other nodes remember the last start of each node. If a
-node is told of a start of its own that is not in its list, it runs on a copy, or on an older state,
-of the directory that its cluster knows.
+The rule
+========
+A directory records a series of *marks*: a random number for each start, and within a start a count
+that rises about once a second while the node stores anything. Other nodes remember the last mark,
+and name it in each handshake. A node that is told a mark that its directory lacks runs on an older
+state or on a clone. It notes that in the directory and stops (`node/membership/gate.py`).
 
-`dynamo detach` makes a copy independent: the directory gets a new id and keeps the ids of its
-originals. The detached node does not talk to nodes that remember a start of it on one of these
-originals. It also erases the numbers of the other nodes' starts from its memory. So the other nodes
-can join it if they run on detached copies too. If they run on the originals, they refuse it, and
-also every node that heard of them through it.
+1. No honest node is accused. A mark is durable before anybody hears of it, in a file of its own
+   that is always flushed. A mark that cannot be stored is not shown. Release 0.1.0 keeps the starts
+   and drops the counts, and a start without a count lacks none.
+2. An older state does not catch up. It goes on under a new start, so the count of the start that
+   it was taken from stays as it was.
+3. Deleted values stay deleted. A tombstone is collected only after all nodes were up and had stored
+   it for many seconds. By then each remembers a later mark of every node that held the value.
+
+A node that was away remembers too little to accuse; `node/membership/witnesses.py` says what waits
+for the others. An empty directory has another id and lacks nothing: the placement says which of two
+disks is the current one (`standing.py`).
+
+Detached clones
+===============
+`dynamo detach` gives a directory a new id, and keeps the ids of its originals. Its node forgets the
+marks of all others, so that any set of detached directories is accepted as one cluster. It does not
+talk to nodes that remember it by an original. Originals refuse it too, and every node that has
+heard of them only through it.
 """
 
-from collections.abc import Collection
-from dataclasses import dataclass, replace
-from typing import Final
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import NodeId
 
 ID_BYTES: Final = 8
 """The size of a directory's id and of a start's number; both are random."""
@@ -32,6 +49,18 @@ ORIGINALS_MAX: Final = 16
 """The most originals remembered; a copy of a copy has two. The oldest are dropped."""
 
 
+class Mark(NamedTuple):
+    """A point in the history of a directory.
+
+    Attributes:
+        start: the directory's id and the number of a start.
+        ticks: the count within that start.
+    """
+
+    start: bytes
+    ticks: int = 0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lineage:
     """The lineage of one data directory.
@@ -40,26 +69,46 @@ class Lineage:
         directory: its id.
         originals: ids of the directories that it was copied and detached from.
         starts: numbers of all starts with this id.
+        ticks: the last count of each of these, if known.
+        seen: the last mark that each other node has shown.
         knows_originals: the starts of other nodes remembered in its store are of the original's
             cluster.
+        shut_out: why no node may start on it until it is detached; "" if one may.
     """
 
     directory: bytes
     originals: tuple[bytes, ...] = ()
     starts: tuple[bytes, ...] = ()
+    ticks: Mapping[bytes, int] = field(default_factory=dict)
+    seen: Mapping[NodeId, Mark] = field(default_factory=dict)
     knows_originals: bool = False
+    shut_out: str = ""
 
     @property
     def last_start(self) -> bytes:
         """The last start as other nodes remember it: the directory's id and the start's number."""
         return self.directory + self.starts[-1]
 
+    @property
+    def mark(self) -> Mark:
+        """The last mark."""
+        return Mark(self.last_start, self.ticks.get(self.starts[-1], 0))
+
+    @property
+    def is_just_detached(self) -> bool:
+        """Whether the last start is the first of a detached copy."""
+        return bool(self.originals) and len(self.starts) == 1
+
     def started(self, drawn: bytes) -> "Lineage":
         """The lineage after another start, given `START_BYTES` random bytes."""
-        starts, directory = self.starts, self.directory
-        if len(starts) >= STARTS_MAX:
-            starts, directory = (), drawn[ID_BYTES:]
-        return replace(self, directory=directory, starts=(*starts, drawn[:ID_BYTES]))
+        before, number = self, drawn[:ID_BYTES]
+        if len(self.starts) >= STARTS_MAX:
+            before = replace(self, directory=drawn[ID_BYTES:], starts=(), ticks={})
+        return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
+
+    def ticked(self) -> "Lineage":
+        """The lineage with the next mark of the last start."""
+        return replace(self, ticks={**self.ticks, self.starts[-1]: self.mark.ticks + 1})
 
     def detached(self, drawn: bytes) -> "Lineage":
         """The lineage of a detached copy, given `ID_BYTES` random bytes."""
@@ -70,9 +119,17 @@ class Lineage:
         """Whether a start of this node that others remember was on a copy of this directory."""
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
-    def is_behind(self, start: bytes) -> bool:
-        """Whether the cluster knows such a copy and not this directory, so this node must stop."""
-        return self.lacks(start) and start[ID_BYTES:] != _FORGOTTEN
+    def is_other(self, mark: Mark) -> bool:
+        """Whether a remembered mark of this node is of another directory."""
+        directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
+        return directory != self.directory and number not in (b"", _FORGOTTEN)
+
+    def is_behind(self, mark: Mark) -> bool:
+        """Whether a node that remembers this mark knows a state that this directory never had."""
+        directory, number = mark.start[:ID_BYTES], mark.start[ID_BYTES:]
+        if directory != self.directory or number == _FORGOTTEN:
+            return False
+        return number not in self.starts or mark.ticks > self.ticks.get(number, mark.ticks)
 
 
 OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))

@@ -1,9 +1,4 @@
-"""Stops copies of data directories from joining the original cluster (`core/cluster/lineage.py`).
-
-A copy has the addresses of the original's nodes, so it dials them first. They refuse it if the
-original was started again after the copy was made. A detached copy, made by `dynamo detach` or
-`dynamo backup`, is always refused.
-"""
+"""What a node does at its start in case its directory is a clone (`core/cluster/lineage.py`)."""
 
 import asyncio
 import shlex
@@ -13,28 +8,28 @@ from dataclasses import replace
 from pathlib import Path
 
 from dynamo.core.cluster.facts import MEMBER, Fact
-from dynamo.core.cluster.lineage import Lineage, forget_start
+from dynamo.core.cluster.lineage import forget_start
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.membership.marks import Marks
 from dynamo.rpc.peers import Peers
-from dynamo.storage.disk.lineage import LineageStore
 
 CHECK_S = 0.5
 
 
-async def forget_originals(lineage: Lineage, store: LineageStore, memory: FactStore) -> None:
+async def forget_originals(marks: Marks, memory: FactStore) -> None:
     """Remove the start numbers of the original's nodes from the disk of a detached copy.
 
     Raises:
         StorageError: the disk failed.
         Overloaded: too many writes wait for the disk.
     """
-    if lineage.knows_originals:
+    if marks.lineage.knows_originals:
         await asyncio.gather(*map(memory.write, _without_starts(memory.load())))
-        store.write(replace(lineage, knows_originals=False))
+        marks.rewrite(replace(marks.lineage, knows_originals=False))
 
 
 def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
@@ -82,9 +77,10 @@ async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> Hand
 
 
 def explain_copy(refusal: str, data_dir: Path) -> str:
-    """Explain why a copy or an older state of a data directory is refused, and what helps."""
+    """Add to the reason why a data directory is refused what helps."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
-        f"{refusal}, and the data here is older, or a copy: `{command}` makes a copy a cluster of"
-        " its own; to have this node in its cluster again, start it with an empty data directory"
+        f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with an"
+        " empty one, and if it was removed with a new node_id. For a clone, or a restore of all"
+        f" nodes, run `{command}` and the same for each other node: they become a new cluster"
     )

@@ -163,7 +163,7 @@ class Gossip(Part):
         return GossipFacts(first_piece(fact for fact in known if fact is not None))
 
     def _learn(self, facts: list[bytes], peer: NodeId) -> tuple[list[bytes], Overloaded | None]:
-        """Learn all valid facts.
+        """Learn all valid facts, unless the peer was removed.
 
         Returns:
             The names of all facts, and the error if there was no room for one.
@@ -175,7 +175,8 @@ class Gossip(Part):
                 fact = decode_fact(encoded)
                 names.append(fact.name)
                 self._check_incarnation(fact, peer)
-                self._view.learn(fact)
+                if not self._view.is_removed(peer):
+                    self._view.learn(fact)
             except CodecError as error:
                 self._log_refusal(peer, error)
             except Overloaded as error:

@@ -135,13 +135,18 @@ class Joining:
         """Wait a moment before the next check.
 
         Raises:
-            StartupError: another process has this node's name, or its data is a copy.
+            StartupError: this node is refused for its name or its data.
         """
         self._check_name()
         await asyncio.sleep(CHECK_S)
 
     def _check_name(self) -> None:
         self._own.check()
+        if self._own.removed:
+            raise StartupError(
+                "it was removed from the cluster; to serve again, it needs a new [node] node_id and"
+                " an empty data_dir"
+            )
         if self._own.displaced:
             raise StartupError(self._own.displaced)
 

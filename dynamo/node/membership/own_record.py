@@ -7,8 +7,8 @@ process with the same node_id would do the same, so the pauses between correctio
 The other nodes refuse a second process while they hear the first (`rpc/instances.py`). A new
 process that is refused for longer than a restart takes stops. Two processes that both joined, on
 different sides of a split network, log an error and continue, because only an operator knows which
-is right. The same applies to a node whose data is a copy (`copies.py`), but one that has not joined
-stops at once.
+is right. The same applies where two nodes each find the other's data older, but one that has not
+joined stops at once.
 """
 
 import asyncio
@@ -25,6 +25,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.copies import explain_copy
+from dynamo.node.membership.gate import Gate
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
@@ -53,14 +54,13 @@ class OwnRecord(Part):
     Attributes:
         has_joined: this node serves.
         removed: an operator removed this node from the cluster; it must not serve.
-        displaced: the reason why this process must stop: another one has its name, or its data is a
-            copy. "" if it may continue.
     """
 
     def __init__(
         self,
         view: ClusterView,
         peers: Peers,
+        gate: Gate,
         refill: Refill,
         clock_s: Callable[[], float],
         *,
@@ -77,6 +77,7 @@ class OwnRecord(Part):
         Args:
             view: the cluster.
             peers: the other nodes, which may refuse this process.
+            gate: finds out that this node's directory must not serve.
             refill: told when the cluster has a newer record of this node than its disk.
             clock_s: the loop's clock.
             rpc: the address for other nodes.
@@ -89,7 +90,8 @@ class OwnRecord(Part):
         """
         self.has_joined = False
         self.removed = False
-        self.displaced = ""
+        self._displaced = ""
+        self._gate = gate
         self._view = view
         self._peers = peers
         self._refill = refill
@@ -115,6 +117,12 @@ class OwnRecord(Part):
     async def _check_again(self) -> None:
         await asyncio.sleep(CHECK_S)
         self.check()
+
+    @property
+    def displaced(self) -> str:
+        """Why this process must stop, for its name or its data; "" if it may continue."""
+        shut_out = self._gate.shut_out
+        return explain_copy(shut_out, self._data_dir) if shut_out else self._displaced
 
     @property
     def now(self) -> MemberRecord:
@@ -148,11 +156,17 @@ class OwnRecord(Part):
         """Check the published record and the refusals of other nodes; to be called often."""
         self._correct()
         now_s = self._clock_s()
+        if (seeds := self._gate.strangers) and not self._view.placement.has_grown:
+            self._displaced = (
+                f"{self._view.me} has founded a cluster of its own, and its seed {seeds[0]} is of"
+                " another; to join that, start it with an empty data directory; to keep its own,"
+                " change [node] seeds"
+            )
         if outdated := self._peers.outdated():
             if self.has_joined and self._peers.connected:
                 self._log_refusals("others know this node by other data", outdated, now_s)
             else:
-                self.displaced = explain_copy(_joined(outdated), self._data_dir)
+                self._displaced = explain_copy(_joined(outdated), self._data_dir)
             return
         refusals = self._peers.name_taken()
         if not refusals:
@@ -165,7 +179,7 @@ class OwnRecord(Part):
             message = "another process runs under this node_id: stop one of the two"
             self._log_refusals(message, refusals, now_s)
             return
-        self.displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
+        self._displaced = f"{_joined(refusals)}; give this machine a node_id of its own"
 
     def _follow_placement(self) -> None:
         """Publish what the placement says of this node."""

@@ -3,30 +3,62 @@
 A node that is only down remains a member. The partitions of a removed node move to the others
 (`placement/steering.py`), which copy them from the remaining replicas and receive the hints for the
 removed node. It never returns: the data on its disk may have been deleted and forgotten since. So
-its name stays removed, and its requests and votes are refused. To serve again, a machine needs a
-new name and an empty directory.
+its name stays removed, and its handshakes are refused (`gate.py`). To serve again, a machine needs
+a new name and an empty directory.
 
 A removal needs no majority, so it is also the way out when half of the members are gone for good:
-all that are left decide the next placement together (`core/moves/agreement.py`).
+all that are left decide the next placement together (`core/moves/agreement.py`). So two sides of
+a split network can remove each other. They would never meet again, if nodes did not now and then
+dial the last addresses of removed ones (`core/cluster/standing.py` says what follows).
 """
 
+import asyncio
+import contextlib
 import logging
+from collections.abc import Mapping
+from typing import Final
 
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, PeerError
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import YIELD_S, Gate
 from dynamo.node.membership.publishing import Publisher
+from dynamo.node.part import Job, Part
+from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
 
+PROBE_S: Final = YIELD_S / 3
+"""The pause between two dials of removed nodes."""
 
-class Removal:
-    """Removes other nodes."""
 
-    def __init__(self, view: ClusterView, publisher: Publisher) -> None:
+class Removal(Part):
+    """Removes other nodes, and looks whether they go on as a cluster."""
+
+    def __init__(self, view: ClusterView, publisher: Publisher, peers: Peers, gate: Gate) -> None:
         self._view = view
         self._publisher = publisher
+        self._peers = peers
+        self._gate = gate
+        self._probes = 0
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"removed nodes": self._probe}
+
+    async def _probe(self) -> None:
+        """Dial the next removed node, and the next rival. The gate judges their answers."""
+        await asyncio.sleep(PROBE_S)
+        view = self._view
+        in_use = {record.rpc for record in view.membership.present()}
+        vacated = [one.node_id for one in view.membership.all() if one.rpc not in in_use]
+        rivals = [node for node in self._gate.rivals if view.is_removed(node)]
+        self._probes += 1
+        for node in sorted(
+            {nodes[self._probes % len(nodes)] for nodes in (vacated, rivals) if nodes}
+        ):
+            with contextlib.suppress(PeerError):
+                (await self._peers.dial(node)).abort()
 
     async def remove(self, node: NodeId, *, even_if_up: bool) -> None:
         """Remove `node`, and publish that. Does nothing if it is removed already.

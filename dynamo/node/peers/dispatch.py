@@ -20,6 +20,7 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import Restore
+from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
@@ -38,12 +39,14 @@ class Dispatch:
         transfer: Transfer,
         own: OwnRecord,
         restore: Restore,
+        witnesses: Witnesses,
     ) -> None:
         self._view = view
         self._epochs = epochs
         self._transfer = transfer
         self._own = own
         self._restore = restore
+        self._witnesses = witnesses
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -59,12 +62,14 @@ class Dispatch:
         """Answer a peer. If this raises an error, it becomes the answer."""
         if request.is_write:
             if self._view.is_removed(peer):
-                # It may not know this, and may send data that was deleted and forgotten since.
+                # Release 0.1.0 passes the gate, and may send data that was deleted since.
                 raise NotReady(f"{peer} was removed from the cluster")
             if self._own.removed:
                 raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not Fence.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
+        if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
+            raise self._witnesses.refusal()
         self._epochs.check(request)
         self._handlers_for_peers[type(request)](request, Asked(peer, deadline_s, respond))
 
@@ -72,7 +77,11 @@ class Dispatch:
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
         """Send a request to a node. This node itself may answer reads before this returns."""
-        if node != self._view.me:
+        witnesses, is_mine = self._witnesses, node == self._view.me
+        if not witnesses.are_enough and witnesses.holds_back(request, is_taken=is_mine):
+            self._loop.call_soon(on_reply, node, witnesses.refusal())
+            return
+        if not is_mine:
             self._transfer.send(node, request, timeout_s, on_reply)
             return
         asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))

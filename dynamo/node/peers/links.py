@@ -17,6 +17,7 @@ from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import Address, NodeId
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import Gate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part, answered_by
@@ -57,6 +58,7 @@ class Links(Part):
         cluster: ClusterConfig,
         config: NodeConfig,
         lineage: Lineage,
+        gate: Gate,
         *,
         handle: Handle,
         program: Callable[[], Program],
@@ -75,9 +77,13 @@ class Links(Part):
             lineage=lineage,
             address=str(config.advertised_rpc),
             record_of=view.membership.get,
+            gate=gate,
             program=program,
         )
         self.instances = Instances(silence_s=self._silence_s(1))
+        gate.on_change.append(
+            lambda: self.instances.end(lambda one: gate.is_refused(one.node, one.process.standing))
+        )
         self.peers = Peers(
             wire,
             identity,

@@ -68,7 +68,9 @@ class Proposer:
         for _ in range(TRIES):
             number, me = self._voter.promises.next_ballot(view.me, outbid)
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
-            proposal = Proposal(wanted.epoch, ballot, value, now.voters, view.removed_members())
+            # Nodes that a plan declares dead are not awaited as witnesses either (`voter.py`).
+            dead = view.removed_members() | wanted.gone
+            proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead)
             await self._ask_all(now, proposal)
             if proposal.request.value is not None:
                 await self._ask_all(now, proposal)
@@ -80,9 +82,13 @@ class Proposer:
                 return view.placement
             if outbid is None:
                 break
+        needed = len(now.voters) // 2 + 1
+        said = f"a change needs the votes of {needed} of {len(now.voters)} members"
+        if proposal.votes < needed:
+            raise OutcomeUnknown(f"{said}, got {proposal.votes}")
         raise OutcomeUnknown(
-            f"a change needs the votes of {len(now.voters) // 2 + 1} of {len(now.voters)} members,"
-            f" got {proposal.votes}"
+            f"{said}, and some of the {proposal.votes} do not count yet after a restart: start the"
+            " members that are down, or declare them dead"
         )
 
     async def _ask_all(self, now: Placement, proposal: Proposal) -> None:
@@ -100,7 +106,7 @@ class Proposer:
             if not awaited or proposal.request != request or proposal.decided or proposal.outbid:
                 ended.set()
 
-        on_reply(me, VoteGiven(self._voter.id, *own.promised, *own.accepted, own.value))
+        on_reply(me, VoteGiven(self._voter.vouched_id, *own.promised, *own.accepted, own.value))
         message = AskVote(now.epoch, *request.ballot, request.value or b"")
         for node in sorted(awaited):
             self._send(node, message, VOTE_S_MAX, on_reply)

@@ -2,6 +2,8 @@
 
 The disk has a random id, which the placement lists for each member. A node that lost its disk draws
 another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
+A node that has started may have forgotten votes without knowing it, with a disk from the past. So
+it votes like one that lost its disk until it has enough witnesses (`membership/witnesses.py`).
 """
 
 import contextlib
@@ -48,6 +50,7 @@ class Voter(Part):
         rng: random.Random,
         *,
         disk_was_lost: Callable[[], None],
+        has_witnesses: Callable[[], bool],
     ) -> None:
         """Load the votes of earlier starts. Damaged ones count as lost with the disk.
 
@@ -59,6 +62,7 @@ class Voter(Part):
         self._view = view
         self._engine = engine
         self._disk_was_lost = disk_was_lost
+        self._has_witnesses = has_witnesses
         record = engine.get(Table.META, _KEY) or b""
         try:
             self.id, self.promises = record[:_ID_BYTES], decode_promises(record[_HEAD_BYTES:])
@@ -76,6 +80,11 @@ class Voter(Part):
         """Whether a next placement was accepted here."""
         return bool(self.promises.value) and self.promises.epoch == self._view.ring.epoch + 1
 
+    @property
+    def vouched_id(self) -> bytes:
+        """The id that goes with a vote; b"" while earlier votes may have been forgotten."""
+        return self._drawn if self._has_witnesses() else b""
+
     def store_id(self) -> None:
         """Begin to store the id, unless it is on disk. The next call makes up for a failure."""
         if not self.id:
@@ -90,7 +99,7 @@ class Voter(Part):
     def _on_ask(self, request: AskVote, asked: Asked) -> None:
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
-        given = VoteGiven(self._drawn, *vote.promised, *vote.accepted, vote.value)
+        given = VoteGiven(self.vouched_id, *vote.promised, *vote.accepted, vote.value)
         self.store(lambda error: asked.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:

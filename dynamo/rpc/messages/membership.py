@@ -8,6 +8,14 @@ class Heartbeat(Request[Done]):
     """Checks that the peer answers."""
 
 
+@request(52, fence=Fence.NONE, is_write=False, level=2)
+class ShowMark(Request[Done]):
+    """Tells the last mark of the sender's directory (`core/cluster/lineage.py`)."""
+
+    start: bytes
+    ticks: int
+
+
 @reply(67)
 class GossipDigest(Reply):
     """The names and fingerprints of all facts; both empty if the hashes were equal."""

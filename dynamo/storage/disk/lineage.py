@@ -1,11 +1,14 @@
 """Stores the lineage of a data directory in a small file beside the engine's."""
 
+import asyncio
 import json
 import logging
+import threading
 from pathlib import Path
 from typing import Final, Protocol
 
-from dynamo.core.cluster.lineage import ID_BYTES, OF_FORMAT_2, Lineage
+from dynamo.core.cluster.lineage import ID_BYTES, OF_FORMAT_2, Lineage, Mark
+from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk.files import write_durably
 
@@ -31,17 +34,23 @@ class LineageStore(Protocol):
             StorageError: it could not be written.
         """
 
+    async def save(self, lineage: Lineage) -> None:
+        """Like `write`, without stopping the event loop. A later `write` wins over it."""
+
 
 def begin(store: LineageStore, drawn: bytes) -> Lineage:
     """Store a new start, before other nodes hear of it; `drawn` are `START_BYTES` random bytes.
 
     If the disk is full, the node uses its last start again. A start that other nodes remember and
-    the directory does not would make the directory look like a copy.
+    the directory does not would make the directory look like a copy. A directory that is shut out
+    stays as it is.
 
     Raises:
         StartupError: the lineage cannot be read, or there is no last start.
     """
     before = store.read() or Lineage(directory=drawn[ID_BYTES:])
+    if before.shut_out:
+        return before
     now = before.started(drawn)
     try:
         store.write(now)
@@ -74,12 +83,17 @@ class LineageMemory:
     def write(self, lineage: Lineage) -> None:
         self._lineage = lineage
 
+    async def save(self, lineage: Lineage) -> None:
+        self.write(lineage)
+
 
 class LineageFile:
     """The lineage of a data directory."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / LINEAGE_FILE
+        self._newest = OF_FORMAT_2
+        self._writing = threading.Lock()
 
     def read(self) -> Lineage | None:
         try:
@@ -88,14 +102,29 @@ class LineageFile:
             return None
         except OSError as error:
             raise StartupError(f"{self._path} cannot be read: {error.strerror}") from error
-        except (ValueError, TypeError, LookupError) as error:
+        except (ValueError, TypeError, LookupError, AttributeError) as error:
             raise StartupError(
                 f"{self._path} is damaged; remove it, and the node starts without it"
             ) from error
 
     def write(self, lineage: Lineage) -> None:
+        self._newest = lineage
+        self._write_newest()
+
+    async def save(self, lineage: Lineage) -> None:
+        self._newest = lineage
+        written = asyncio.get_running_loop().run_in_executor(None, self._write_newest)
         try:
-            write_durably(self._path, encoded(lineage))
+            await asyncio.shield(written)
+        except asyncio.CancelledError:
+            # Once the directory is unlocked, a late write would undo the next process's start.
+            await asyncio.gather(written, return_exceptions=True)
+            raise
+
+    def _write_newest(self) -> None:
+        try:
+            with self._writing:
+                write_durably(self._path, encoded(self._newest))
         except OSError as error:
             raise StorageError(f"{self._path} cannot be written: {error.strerror}") from error
 
@@ -107,15 +136,24 @@ def encoded(lineage: Lineage) -> bytes:
         "originals": [original.hex() for original in lineage.originals],
         "starts": [start.hex() for start in lineage.starts],
         "knows_originals": lineage.knows_originals,
+        "ticks": {start.hex(): ticks for start, ticks in lineage.ticks.items()},
+        "seen": {node: [start.hex(), ticks] for node, (start, ticks) in lineage.seen.items()},
+        "shut_out": lineage.shut_out,
     }
-    return json.dumps(fields, indent=1).encode() + b"\n"
+    return json.dumps(fields).encode() + b"\n"
 
 
 def _decoded(content: bytes) -> Lineage:
-    fields = json.loads(content)
+    fields = {"ticks": {}, "seen": {}, "shut_out": ""} | json.loads(content)  # 0.1.0 drops these
     return Lineage(
         directory=bytes.fromhex(fields["directory"]),
         originals=tuple(map(bytes.fromhex, fields["originals"])),
         starts=tuple(map(bytes.fromhex, fields["starts"])),
         knows_originals=bool(fields["knows_originals"]),
+        ticks={bytes.fromhex(start): int(ticks) for start, ticks in fields["ticks"].items()},
+        seen={
+            NodeId(node): Mark(bytes.fromhex(start), int(ticks))
+            for node, (start, ticks) in fields["seen"].items()
+        },
+        shut_out=str(fields["shut_out"]),
     )

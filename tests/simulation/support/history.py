@@ -49,15 +49,15 @@ class History:
         clock_s: Callable[[], float],
         *,
         copies_may_go: bool = False,
-        only_by_death: bool = False,
+        losses_are_noticed: bool = False,
     ) -> None:
         self.reads: list[Read] = []
         self.violations: list[Violation] = []
         self.siblings = 0
         self.refusals: Counter[str] = Counter()
         self.copies_may_go = copies_may_go
-        # A dead machine gives no wrong answers, so reads still see what another one had too.
-        self._w_min = 1 if not copies_may_go else 2 if only_by_death else math.inf
+        # A dead or empty machine gives no wrong answers, so reads see what another one had too.
+        self._w_min = 1 if not copies_may_go else 2 if losses_are_noticed else math.inf
         self._clock_s = clock_s
         self._writes: list[Write] = []
         self._quorums: list[WriteQuorum | None] = []

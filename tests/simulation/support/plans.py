@@ -19,11 +19,13 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.support.operators import Changes
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
+from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.support.visitors import LONG_S, Visits
 from tests.simulation.support.workload import CHANGING, Mix
 from tests.simulation.support.world import Options
@@ -65,6 +67,7 @@ class Plan:
         trouble_s: how long clients and troubles go on.
         reshapes: what is done to the members.
         visits: what clients with TTLs and tokens do.
+        accidents: the mistakes that operators make.
     """
 
     options: Options
@@ -75,15 +78,38 @@ class Plan:
     trouble_s: float
     reshapes: Reshapes = field(default_factory=Reshapes)
     visits: Visits = field(default_factory=Visits)
+    accidents: Sequence[str] = ()
 
     @property
     def has_losses(self) -> bool:
         """Whether a machine may lose what was durable."""
         return self.troubles.loser is not None
 
+    @property
+    def losses_are_noticed(self) -> bool:
+        """Whether a node that has lost data knows it at once, so that strict reads miss nothing."""
+        return {"tail", "rot", *ROLLBACKS}.isdisjoint([*self.troubles.kinds, *self.accidents])
+
 
 def draw(seed: int) -> Plan:
-    """What a seed stands for. In most worlds the members change."""
+    """What a seed stands for."""
+    plan, rng = _draw_members(seed), random.Random(f"{seed}/accidents")
+    accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
+    if plan.has_losses:
+        choice = rng.random()
+        if choice < 0.7 and set(LOSSES) & set(plan.troubles.kinds):
+            kinds = ["wipe" if kind in LOSSES else kind for kind in plan.troubles.kinds]
+            plan = replace(plan, troubles=replace(plan.troubles, kinds=kinds))
+        if choice < 0.4:
+            accidents += rng.sample(ROLLBACKS, rng.randint(1, 2))
+    # An empty disk joins whichever cluster reaches it first.
+    elif {"join", "abort"}.isdisjoint(plan.reshapes.kinds) and rng.random() < 0.3:
+        accidents.append(STRANGER)
+    return replace(plan, accidents=accidents)
+
+
+def _draw_members(seed: int) -> Plan:
+    """The same without accidents. In most worlds the members change."""
     plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
     conditional = random.Random(f"{seed}/conditions").choice([0.0, 0.0, 0.2, 0.8])
     plan = replace(plan, mix=replace(plan.mix, conditional=conditional))

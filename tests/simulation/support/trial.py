@@ -7,6 +7,7 @@ quiet      nobody reads or writes; what the nodes do among themselves must suffi
 judgement  the rules of `checks` and `newest`, on what replicas hold; reads through every node
            say the same
 collection tombstones and expired keys go, and the judgement is the same
+sides      in some worlds, nodes are then removed on both sides of a split
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError
+from tests.simulation.support.accidents import Accidents
 from tests.simulation.support.asking import get, key_of, seen_in, shown_in
 from tests.simulation.support.checks import Outcome, Violation, check
 from tests.simulation.support.copies import (
@@ -39,6 +41,7 @@ from tests.simulation.support.operators import Operators
 from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.support.visitors import Visitors
 from tests.simulation.support.workload import CHANGING, Client
 from tests.simulation.support.world import EPOCH_MS, World, until
@@ -119,23 +122,29 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
 
 async def _run(world: World, seed: int, plan: Plan) -> Result:
     await world.start_all()
-    only_by_death = set(LOSSES).isdisjoint(plan.troubles.kinds)
-    history = History(world.loop.time, copies_may_go=plan.has_losses, only_by_death=only_by_death)
+    history = History(
+        world.loop.time, copies_may_go=plan.has_losses, losses_are_noticed=plan.losses_are_noticed
+    )
     nemesis = Nemesis(world, plan.troubles)
     operators = Operators(world, plan.changes, copies_may_go=plan.has_losses)
     reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
     visitors = Visitors(world, plan.visits, copies_may_go=plan.has_losses)
+    mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
+    accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
     async with asyncio.TaskGroup() as group:
         group.create_task(nemesis.run(until_s))
         group.create_task(reshaper.run(until_s))
         group.create_task(visitors.run(until_s))
+        group.create_task(accidents.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
         for number in range(plan.mix.clients):
             client = Client(world, f"c{number + 1}", plan.mix, history)
             group.create_task(client.run(until_s))
     await world.end_faults()
+    await accidents.finish()
+    assert not accidents.wrongs(), accidents.wrongs()
     await reshaper.finish()
     await world.all_well()
     violations = await _quiet(world, plan) or await _judge(world, plan, history)
@@ -144,6 +153,10 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan, visitors) or await _judge(world, plan, history)
         violations += visitors.broken_rules()
+    if not violations and BOTH_SIDES in plan.accidents:
+        wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
+        violations = [Violation(rule="sides", key="*", text=text) for text in wrongs]
+        accidents.counts[f"accident {BOTH_SIDES}"] += 1
     for violation in violations:
         world.trace.note(str(violation))
     return Result(
@@ -154,7 +167,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         seen=_seen(world, history, nemesis)
         + _changes_seen(operators)
         + reshaper.counts
-        + visitors.counts,
+        + visitors.counts
+        + accidents.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
         virtual_s=world.loop.time(),

@@ -49,7 +49,18 @@ def identity(
         lineage=Lineage(directory=directory, originals=originals, starts=(start,)),
         address=f"{node}:9098",
         record_of=lambda node: known.get(node),
+        gate=OpenGate(),
     )
+
+
+class OpenGate:
+    """Says nothing, and refuses nobody."""
+
+    def standing(self, peer):
+        return None
+
+    def judge(self, peer, theirs, *, is_answer):
+        return ""
 
 
 def hello_of_version(version: int) -> bytes:

@@ -1,12 +1,15 @@
 import contextlib
+from dataclasses import replace
+from types import SimpleNamespace
 
 import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, forget_start
+from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, Mark, forget_start
 from dynamo.core.cluster.membership import MemberRecord, MemberState
+from dynamo.core.cluster.standing import NAMES_MAX, Standing, names
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (
@@ -180,6 +183,18 @@ def test_the_longest_hello_fits_its_bound() -> None:
     originals = (bytes(ID_BYTES),) * ORIGINALS_MAX
     me = identity(name, cluster="c" * 64, fingerprint="f" * 200, originals=originals)
     assert len(hello(me, name)) < HELLO_BYTES_MAX / 4
+    many, most = names(map(str, range(2 * NAMES_MAX))), 2**63
+    standing = Standing(
+        **dict.fromkeys(["born_ms", "epoch", "side_size"], most),
+        **dict.fromkeys(["disk", "your_disk"], bytes(16)),
+        removed=many,
+        reached=many,
+        side_lowest=name,
+        your_marks=(Mark(bytes(16), most),) * 2,
+        you_are_removed=True,
+    )
+    longest = hello(replace(me, gate=SimpleNamespace(standing=lambda _: standing)), name)
+    assert len(longest) < HELLO_BYTES_MAX - 512
 
 
 @pytest.mark.parametrize(
@@ -194,6 +209,7 @@ def test_the_longest_hello_fits_its_bound() -> None:
         [PROTOCOL_VERSION, "books", "f", "no node", "n2", b"s", "h:1", [], b""],
         [PROTOCOL_VERSION, "books", "f", "n1", "", b"s", "h:1", [], b""],
         [PROTOCOL_VERSION, "books", "f", "n1", "n2", "s", "h:1", [], b""],
+        [PROTOCOL_VERSION, "books", "f", "n1", "n2", b"s", "h:1", [], b"", {"standing": b"\x01"}],
         {"version": 1},
         5,
     ],

@@ -117,7 +117,9 @@ async def test_a_refused_dialler_gets_a_reason_that_is_logged_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with World(answer_done) as world:
-        sentence = "n2 is of cluster 'books', n1 of 'films'"
+        sentence = (
+            "n2 is of cluster 'books', n1 of 'films': [cluster] name must be equal on all nodes"
+        )
         for _ in range(3):
             line = world.connect(identity(N1, cluster="films"))
             assert line.writes == [refuse(sentence)]
@@ -131,7 +133,7 @@ async def test_a_refused_dialler_gets_a_reason_that_is_logged_once_a_minute(
             ("handshake refused", "10.0.0.1:4000")
         ] * 2
         assert logged[0]["reason"] == sentence
-        assert logged[1]["reason"] == "n2 is of cluster 'books', n3 of 'films'"
+        assert logged[1]["reason"] == sentence.replace("n1", "n3")
 
 
 async def test_a_second_process_of_a_node_is_refused_until_the_first_has_ended() -> None:

@@ -1,6 +1,8 @@
 """A directory knows its own starts, but not those of its copies or originals."""
 
-from itertools import count
+from dataclasses import replace
+from functools import reduce
+from itertools import accumulate, count
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,6 +14,7 @@ from dynamo.core.cluster.lineage import (
     START_BYTES,
     STARTS_MAX,
     Lineage,
+    Mark,
     forget_start,
     is_of_original,
 )
@@ -46,6 +49,24 @@ def test_a_copy_and_its_original_do_not_know_each_others_starts(
     assert not other.lacks(at_copying.last_start)
 
 
+@given(st.lists(st.booleans(), max_size=12), st.data())
+def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
+    def after(lineage, is_restart):
+        return started(lineage) if is_restart else lineage.ticked()
+
+    history = list(accumulate(restarts, after, initial=new()))
+    at = data.draw(st.integers(0, len(restarts)))
+    restored = reduce(after, restarts, started(history[at]))
+    assert [restored.is_behind(one.mark) for one in history] == [
+        number > at for number in range(len(history))
+    ]
+
+
+def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_counts():
+    before = new().ticked().ticked()
+    assert not started(replace(before, ticks={})).is_behind(before.mark)
+
+
 def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
     assert not new().lacks(new().last_start)
     assert not new().lacks(b"")
@@ -63,8 +84,8 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert not is_of_original(known, copy.originals)
     assert not copy.lacks(known)
     assert original.lacks(known)
-    assert not original.is_behind(known), "it would stop for a copy"
-    assert original.is_behind(started(original).last_start)
+    assert not original.is_behind(Mark(known)), "it would stop for a copy"
+    assert original.is_behind(started(original).mark)
     assert started(OF_FORMAT_2).lacks(forget_start(b""))
     of_copy = started(copy.detached(drawn(ID_BYTES)))
     assert is_of_original(original.last_start, of_copy.originals)

@@ -1,8 +1,12 @@
 """A start is on the disk before anybody hears of it."""
 
+import asyncio
+import json
+from dataclasses import replace
+
 import pytest
 
-from dynamo.core.cluster.lineage import ID_BYTES, START_BYTES
+from dynamo.core.cluster.lineage import ID_BYTES, START_BYTES, Mark
 from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, LineageMemory, begin, detached
 
@@ -29,6 +33,24 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
         lineage = detached(original, bytes(ID_BYTES))
         store.write(lineage)
         assert store.read() == lineage
+
+
+async def test_marks_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
+    store = LineageFile(tmp_path)
+    ticked = replace(begin(store, DRAWN).ticked(), seen={"n2": Mark(DRAWN, 7)})
+    await store.save(ticked)
+    assert store.read() == ticked
+    saving = asyncio.create_task(store.save(ticked.ticked()))
+    await asyncio.sleep(0)
+    store.write(refused := replace(ticked, shut_out="it is old"))
+    await saving
+    assert store.read() == refused == begin(store, DRAWN[::-1])
+
+
+def test_the_file_of_an_earlier_release_is_read(tmp_path):
+    fields = {"directory": "01" * 8, "originals": [], "starts": ["02" * 8], "knows_originals": 0}
+    (tmp_path / LINEAGE_FILE).write_text(json.dumps(fields))
+    assert not begin(LineageFile(tmp_path), DRAWN).is_behind(Mark(b"\1" * 8 + b"\2" * 8, 99))
 
 
 def test_a_node_whose_disk_is_full_goes_by_its_last_start():

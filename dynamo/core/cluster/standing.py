@@ -1,0 +1,141 @@
+"""Whether two nodes belong together, decided from what each says in the handshake.
+
+All that nodes exchange passes a handshake, so one refusal there covers data, facts and votes. Both
+ends see the same two standings and reach the same verdict.
+
+Strangers
+=========
+A cluster is identified by its first placement: the instant of its founding, and the random ids of
+its disks. Every later placement carries these on, so clusters of earlier releases have an identity
+too. Two nodes are strangers if the instants differ, or if each lists another disk for the other.
+The latter cannot happen between the current disks of one cluster: the later of the two placements
+follows from the earlier, and lists both. It tells clusters apart that have no instant
+(`token_ring.py`), or the same.
+
+A replaced disk
+===============
+A node that was listed with its disk in one epoch, and is listed with another in a later one, has
+run on an empty directory in between. Tombstones may have been collected without the first disk, so
+it must not return. A new disk was never listed, and is never taken for a replaced one.
+
+Removed nodes
+=============
+A node does not talk to a node that it has removed. That one believes it, and stops. But if each of
+two sides has removed a node that still runs on the other side, they are *rivals*. To merge their
+removals would stop nodes on both sides, and with them perhaps all replicas of a key. So neither
+takes anything from the other. The smaller side stops, and keeps its data.
+"""
+
+import enum
+import zlib
+from collections.abc import Iterable
+from itertools import islice
+from typing import Annotated, Final
+
+import msgspec
+
+from dynamo.core.cluster.lineage import Mark
+from dynamo.core.ids import NodeId
+
+NAMES_MAX: Final = 256
+"""The most names in a set, so that a handshake stays below 4 KiB."""
+
+_HASH_BYTES: Final = 4
+
+Names = Annotated[bytes, msgspec.Meta(max_length=NAMES_MAX * _HASH_BYTES)]
+"""A set of node ids, as their hashes one after the other."""
+
+
+class Standing(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a node says of itself, and remembers of the other.
+
+    Attributes:
+        born_ms: when its cluster was founded; None while it may still join any.
+        epoch: of its newest placement.
+        disk: the id of its disk, once a placement has listed it.
+        removed: the nodes that it knows to be removed.
+        reached: the nodes that it reaches, itself first; empty if none is removed.
+        side_size: the number of nodes that it reaches.
+        side_lowest: the lowest of their ids.
+        your_disk: the disk that its placement lists for the other.
+        your_marks: the start in its record of the other, and the last mark that it was shown.
+        you_are_removed: it knows the other to be removed.
+    """
+
+    born_ms: int | None = None
+    epoch: int = 0
+    disk: bytes = b""
+    removed: Names = b""
+    reached: Names = b""
+    side_size: int = 1
+    side_lowest: str = ""
+    your_disk: bytes = b""
+    your_marks: tuple[Mark, ...] = ()
+    you_are_removed: bool = False
+
+
+class Relation(enum.Enum):
+    """What two nodes are to each other; `REMOVED` and `REMOVER` are said of the first."""
+
+    PEERS = enum.auto()
+    STRANGERS = enum.auto()
+    RIVALS = enum.auto()
+    REMOVED = enum.auto()
+    REMOVER = enum.auto()
+
+
+def relation_of(mine: Standing, theirs: Standing) -> Relation:
+    """What a node is to another."""
+    if _are_strangers(mine, theirs):
+        return Relation.STRANGERS
+    only_mine, only_theirs = _without(mine, theirs), _without(theirs, mine)
+    is_running = only_mine & _members(theirs.reached) or only_theirs & _members(mine.reached)
+    if only_mine and only_theirs and is_running:
+        return Relation.RIVALS
+    if theirs.you_are_removed:
+        return Relation.REMOVED
+    return Relation.REMOVER if mine.you_are_removed else Relation.PEERS
+
+
+def _are_strangers(mine: Standing, theirs: Standing) -> bool:
+    if mine.born_ms is None or theirs.born_ms is None:
+        return False
+    return mine.born_ms != theirs.born_ms or (
+        _differ(mine.disk, theirs.your_disk) and _differ(theirs.disk, mine.your_disk)
+    )
+
+
+def is_replaced(mine: Standing, theirs: Standing) -> bool:
+    """Whether the other node knows a later disk of this one."""
+    is_later = mine.born_ms == theirs.born_ms and theirs.epoch > mine.epoch
+    return is_later and _differ(mine.disk, theirs.your_disk)
+
+
+def must_yield(mine: Standing, theirs: Standing) -> bool:
+    """Whether this one of two rivals stops: its side has fewer nodes, or else not the lowest id."""
+    return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
+
+
+def has_caught_up(mine: Standing, theirs: Standing) -> bool:
+    """Whether a node knows the placement and the removals that another one knew."""
+    is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # then it may know more than it says
+    return mine.epoch >= theirs.epoch and (is_full or not _without(theirs, mine))
+
+
+def names(nodes: Iterable[NodeId]) -> bytes:
+    """The first `NAMES_MAX` of these nodes as a set for a standing."""
+    hashes = (zlib.crc32(node.encode()) for node in islice(nodes, NAMES_MAX))
+    return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)
+
+
+def _members(hashes: bytes) -> set[bytes]:
+    return {hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)}
+
+
+def _without(one: Standing, other: Standing) -> set[bytes]:
+    """The removals that only the first knows."""
+    return _members(one.removed) - _members(other.removed)
+
+
+def _differ(disk: bytes, listed: bytes) -> bool:
+    return bool(disk and listed) and disk != listed

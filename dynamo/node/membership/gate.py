@@ -1,0 +1,256 @@
+"""Refuses strangers, disks from the past and removed nodes, and stops this node if it is one.
+
+`core/cluster/standing.py` and `core/cluster/lineage.py` have the rules. Both ends of a handshake
+apply them. A node stops only for an *answer*: that comes from an address which it knows for a
+member, and from a node that has found its own disk in order. Anybody may send a hello, such as a
+clone of the cluster with a history of its own.
+
+A node that is shut out notes that in its directory. So it does not serve after its next start
+either, when the nodes that know better may be out of reach.
+"""
+
+import logging
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dynamo.core.cluster.facts import MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact
+from dynamo.core.cluster.lineage import Mark
+from dynamo.core.cluster.placement import NAME, Placement, decode_placement
+from dynamo.core.cluster.standing import (
+    Relation,
+    Standing,
+    is_replaced,
+    must_yield,
+    names,
+    relation_of,
+)
+from dynamo.core.figures import Figure, Gauge
+from dynamo.core.ids import NodeId
+from dynamo.errors import StorageError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.marks import Marks
+from dynamo.node.membership.refill import Refill
+from dynamo.node.part import Part
+from dynamo.storage.engine import Engine, Table
+
+log = logging.getLogger(__name__)
+
+YIELD_S: Final = 10.0
+"""The smaller of two rival sides stops after this long. A side that restarts is small at first."""
+
+STRANGER_SHOWN_S: Final = 10.0
+RIVAL_SHOWN_S: Final = 3600.0
+"""How long each is reported after the last handshake. Rivals stop, but their data is still due."""
+
+
+class Gate(Part):
+    """Judges the other end of each handshake.
+
+    Attributes:
+        answers: the standing of each peer when it last accepted a connection of this node.
+        on_change: called when connections may have to end; `is_refused` says which.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        engine: Engine,
+        marks: Marks,
+        refill: Refill,
+        clock_s: Callable[[], float],
+        *,
+        disk: Callable[[], bytes],
+    ) -> None:
+        """Judge nobody yet. `disk` returns the id by which placements list this node's disk."""
+        self.answers: dict[NodeId, Standing] = {}
+        self.on_change: list[Callable[[], None]] = []
+        self._view = view
+        self._engine = engine
+        self._marks = marks
+        self._refill = refill
+        self._clock_s = clock_s
+        self._disk = disk
+        self._listed_in: int | None = None  # the `born_ms` of a cluster that has listed the disk
+        self._strangers_s: dict[NodeId, float] = {}
+        self._rivals_s: dict[NodeId, float] = {}
+        self._smaller_since_s = self._smaller_s = -math.inf
+        view.on_change.append(self._on_fact)
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge(
+                "stranger_nodes",
+                "members at whose address a node of another cluster answers",
+                lambda: len(self.strangers),
+            ),
+            Gauge(
+                "rival_nodes",
+                "nodes of a side that removed nodes of this side, and the reverse; for an hour",
+                lambda: len(self.rivals),
+            ),
+        ]
+
+    @property
+    def shut_out(self) -> str:
+        """Why this node must stop and stay stopped; "" if it may serve."""
+        return self._marks.lineage.shut_out
+
+    @property
+    def strangers(self) -> list[NodeId]:
+        """The members and seeds at whose address a node of another cluster answers."""
+        return self._recent(self._strangers_s, STRANGER_SHOWN_S)
+
+    @property
+    def rivals(self) -> list[NodeId]:
+        """The nodes that were met on the other side after removals on both sides."""
+        return self._recent(self._rivals_s, RIVAL_SHOWN_S)
+
+    def _recent(self, met_s: dict[NodeId, float], within_s: float) -> list[NodeId]:
+        return sorted(node for node, at_s in met_s.items() if self._clock_s() - at_s < within_s)
+
+    # -- this node -------------------------------------------------------------------------------
+
+    def standing(self, peer: NodeId) -> Standing:
+        """What this node says to a peer."""
+        view, placement = self._view, self._placement()
+        removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
+        seat = placement.members.get(peer) if placement else None
+        record = view.membership.get(peer)
+        marks = (Mark(record.start) if record else None, self._marks.seen.get(peer))
+        return Standing(
+            born_ms=self._born_ms(),
+            epoch=placement.epoch if placement else 0,
+            disk=self._disk() if placement and self._was_listed(placement) else b"",
+            removed=names(removed),
+            reached=names([view.me, *sorted(view.reachable - {view.me})] if removed else []),
+            side_size=len(view.reachable),
+            side_lowest=min(view.reachable, default=view.me),
+            your_disk=seat.voter if seat else b"",
+            your_marks=tuple(filter(None, marks)),
+            you_are_removed=view.is_removed(peer),
+        )
+
+    def _placement(self) -> Placement | None:
+        """The newest one, which need not be on disk yet."""
+        fact = self._view.facts.get(NAME)
+        return decode_placement(fact) if fact else self._view.ring.placement
+
+    def _born_ms(self) -> int | None:
+        """A founder that is alone and holds nothing has no identity: it may have lost its disk."""
+        placement = self._placement()
+        has_identity = placement is not None and (
+            placement.has_grown
+            or self._engine.count(Table.OBJECTS)
+            or any(fact.name[:1] in (PROPERTIES, TYPE) for fact in self._view.facts)
+        )
+        return placement.born_ms if placement and has_identity else None
+
+    def _was_listed(self, placement: Placement) -> bool:
+        # An operator who detaches directories has chosen them, whatever their placements say.
+        is_chosen = self._marks.lineage.is_just_detached
+        return self._listed_in == placement.born_ms and not is_chosen
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name[:1] == PLACEMENT:
+            self._check_seat(decode_placement(fact))
+            self._changed()
+        elif fact.name[:1] == MEMBER and self._view.is_removed(NodeId(fact.name[1:].decode())):
+            self._changed()
+
+    def _check_seat(self, placement: Placement) -> None:
+        seat = placement.members.get(self._view.me)
+        if seat is not None and seat.voter:
+            if seat.voter == self._disk():
+                self._listed_in = placement.born_ms
+            elif self._was_listed(placement):
+                self._shut_out(f"{self._view.me} has run on another disk since it used this one")
+
+    def _shut_out(self, reason: str) -> None:
+        if self.shut_out:
+            return
+        try:
+            self._marks.rewrite(replace(self._marks.lineage, shut_out=reason))
+        except StorageError as error:
+            log.warning("the refusal of this directory is not noted", extra={"reason": str(error)})
+        self._changed()
+
+    def _changed(self) -> None:
+        for changed in self.on_change:
+            changed()
+
+    # -- others ----------------------------------------------------------------------------------
+
+    def is_refused(self, peer: NodeId, theirs: Standing | None) -> bool:
+        """Whether a connection must end that was accepted with this standing.
+
+        A removed node of release 0.1.0 has none, and stays: only gossip can tell it that it is.
+        """
+        if self.shut_out or theirs is None:
+            return bool(self.shut_out)
+        if self._view.is_removed(peer):
+            return True
+        return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
+
+    def judge(self, peer: NodeId, theirs: Standing | None, *, is_answer: bool) -> str:
+        """Why this node does not talk to a peer; "" if it does. May shut this node out."""
+        if self.shut_out or theirs is None:
+            return self.shut_out
+        me, mine = self._view.me, self.standing(peer)
+        relation = relation_of(mine, theirs)
+        if relation is Relation.STRANGERS:
+            return self._refuse_stranger(peer, is_answer=is_answer)
+        if is_replaced(mine, theirs) or any(map(self._marks.lineage.is_behind, theirs.your_marks)):
+            refusal = f"{peer} knows {me} by newer data than {me} has"
+            if is_answer:
+                self._shut_out(f"{refusal}, so the data here is older, or a clone")
+            return refusal
+        match relation:
+            case Relation.RIVALS:
+                if is_answer:
+                    self._yield_if_smaller(peer, is_smaller=must_yield(mine, theirs))
+                return self._refuse_rival(peer)
+            case Relation.REMOVED:
+                if is_answer and (record := self._view.my_record):
+                    self._view.say(record.removed())
+                return f"{peer} knows that {me} was removed from the cluster"
+            case Relation.REMOVER:
+                return f"{me} knows that {peer} was removed from the cluster"
+        if is_answer:
+            self.answers[peer] = theirs
+        if mine.disk and mine.disk == theirs.your_disk and self._has_run_elsewhere(theirs):
+            self._refill.disk_was_lost()
+        return ""
+
+    def _has_run_elsewhere(self, theirs: Standing) -> bool:
+        """On a disk that was never listed: it may have taken writes, but nothing was collected."""
+        return any(map(self._marks.lineage.is_other, theirs.your_marks[:1]))
+
+    def _refuse_stranger(self, peer: NodeId, *, is_answer: bool) -> str:
+        refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
+        if is_answer:
+            self._strangers_s[peer] = self._clock_s()
+        return refusal
+
+    def _refuse_rival(self, peer: NodeId) -> str:
+        refusal = _RIVALS.format(me=self._view.me, peer=peer)
+        if self._view.membership.get(peer) is not None:
+            if not self.rivals:
+                log.warning("nodes were removed on both sides", extra={"reason": refusal})
+            self._rivals_s[peer] = self._clock_s()
+        return refusal
+
+    def _yield_if_smaller(self, peer: NodeId, *, is_smaller: bool) -> None:
+        now_s = self._clock_s()
+        if now_s - self._smaller_s > YIELD_S:
+            self._smaller_since_s = now_s
+        self._smaller_s = now_s if is_smaller else -math.inf
+        if is_smaller and now_s - self._smaller_since_s >= YIELD_S:
+            self._shut_out(_RIVALS.format(me=self._view.me, peer=peer))
+
+
+_RIVALS: Final = (
+    "the side of {me} and the side of {peer} have removed nodes of each other; the smaller side"
+    ' stops and keeps its data: see "Removed on both sides" in the manual'
+)

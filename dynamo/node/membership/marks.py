@@ -1,0 +1,95 @@
+"""Raises the mark of this node's directory, shows it to the others, and remembers theirs.
+
+`core/cluster/lineage.py` has the rule. No request waits for a mark, and an idle node makes none.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dynamo.core.cluster.lineage import START_BYTES, Lineage, Mark
+from dynamo.core.ids import NodeId
+from dynamo.errors import BadRequest, DynamoError, StorageError
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Asked, Handlers, Job, Part
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.membership import ShowMark
+from dynamo.storage.disk.lineage import LineageStore
+from dynamo.storage.engine import Engine
+
+TICK_S: Final = 1.0
+
+PEERS_PER_TICK: Final = 32
+"""With more peers, ticks are as much further apart, so that they cost no more messages."""
+
+
+class Marks(Part):
+    """The lineage of this node's directory while the node runs.
+
+    Attributes:
+        lineage: as it is on disk.
+        seen: the last mark that each other node has shown; on disk after the next tick.
+    """
+
+    def __init__(
+        self, view: ClusterView, engine: Engine, store: LineageStore, lineage: Lineage, send: Send
+    ) -> None:
+        self.lineage = lineage
+        self.seen = dict(lineage.seen)
+        self._view = view
+        self._engine = engine
+        self._store = store
+        self._send = send
+        self._batches = 0
+        self._shown: dict[NodeId, Mark] = {}
+        view.on_return.append(self._shown.clear)  # it may have restarted before it stored the mark
+
+    def handlers(self) -> Handlers:
+        return {ShowMark: self._remember}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"marks": self.step}
+
+    def rewrite(self, lineage: Lineage) -> None:
+        """Replace the lineage; it is on disk when this returns.
+
+        Raises:
+            StorageError: it could not be written, and holds for this process only.
+        """
+        self.lineage = lineage
+        self._store.write(lineage)
+
+    async def step(self) -> None:
+        """Wait for a tick, store what has changed, and show the mark to those that lack it."""
+        await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
+        with contextlib.suppress(StorageError):  # a full disk: the last mark stays
+            await self._tick()
+        mark = self.lineage.mark
+        for node in sorted(self._view.reachable - {self._view.me}):
+            if self._shown.get(node) != mark:
+                self._send(node, ShowMark(*mark), TICK_S, partial(self._was_shown, mark))
+
+    async def _tick(self) -> None:
+        before, batches = self.lineage, self._engine.commit_counts.batches
+        seen = {node: mark for node, mark in self.seen.items() if not self._view.is_removed(node)}
+        after = replace(before if batches == self._batches else before.ticked(), seen=seen)
+        if after != before:
+            await self._store.save(after)
+            if self.lineage is before:  # or else it was rewritten meanwhile
+                self.lineage, self._batches = after, batches
+
+    def _was_shown(self, mark: Mark, node: NodeId, reply: Reply | DynamoError) -> None:
+        if reply == DONE:
+            self._shown[node] = mark
+
+    def _remember(self, request: ShowMark, asked: Asked) -> None:
+        mark, known = Mark(request.start, request.ticks), self.seen.get(asked.node)
+        if len(mark.start) != START_BYTES or self._view.membership.get(asked.node) is None:
+            raise BadRequest(f"{asked.node} is not known here, or its mark is malformed")
+        if known is None or known.start != mark.start or known.ticks < mark.ticks:
+            self.seen[asked.node] = mark
+        asked.respond(DONE)

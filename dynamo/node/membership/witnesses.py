@@ -1,0 +1,95 @@
+"""Makes a node that has started wait for witnesses, before it does what cannot be undone.
+
+A node cannot see by itself that its disk is from the past, and neither can a peer that was away
+since then (`core/cluster/lineage.py`). A node with an empty disk cannot see it of anybody, nor that
+they were removed. Both are found out by *witnesses*: voters that have accepted this node's
+handshake since it started, and whose placement and removals it has learnt.
+
+A node has enough witnesses when it could not form a majority with all the other voters. Then every
+majority that it has ever been part of has a witness in it, and so has every majority that went on
+without it. Until then it serves, but
+
+* its vote does not count towards a majority, as it may have forgotten one (`placement/voter.py`);
+* if it is being refilled, it takes only the writes of clients, and no repair: what a node from the
+  past holds may have been deleted since.
+
+In a cluster of three this takes both others. A node that will not return must be declared dead.
+"""
+
+from collections.abc import Set
+from typing import Any, Final
+
+from dynamo.core.cluster.standing import has_caught_up
+from dynamo.core.ids import NodeId
+from dynamo.core.reports.wording import listed
+from dynamo.errors import NotReady
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.refill import Refill
+from dynamo.rpc.messages.base import ANY_EPOCH, Request
+from dynamo.rpc.messages.sync import ListPartition, ListTreeKeys, ReadStates, ReadTrees
+
+_COPYING: Final = (ReadTrees, ListTreeKeys, ListPartition, ReadStates)
+
+
+class Witnesses:
+    """Counts the witnesses of this process.
+
+    Attributes:
+        are_enough: it has enough. That stays so, unless it joins another cluster.
+    """
+
+    def __init__(self, view: ClusterView, gate: Gate, refill: Refill) -> None:
+        self.are_enough = False
+        self._view = view
+        self._gate = gate
+        self._refill = refill
+        self._reached: set[NodeId] = set()
+        self._born_ms: int | None = None
+        view.on_return.append(self._count)
+        view.on_placement.append(self._count)
+        view.on_change.append(lambda _fact: self._count())
+
+    @property
+    def awaited(self) -> Set[NodeId]:
+        """The voters that are no witnesses yet; none once there are enough."""
+        view = self._view
+        if self.are_enough or view.ring.placement is None:
+            return frozenset()
+        mine, answers = self._gate.standing(view.me), self._gate.answers
+        is_stored = mine.epoch == view.ring.epoch
+        # A node of release 0.1.0 has no standing, and still refuses a start that it does not know.
+        heard = {
+            n for n in self._reached if is_stored and has_caught_up(mine, answers.get(n, mine))
+        }
+        return view.placement.voters - view.removed_members() - heard - {view.me}
+
+    def _count(self) -> None:
+        placement = self._view.ring.placement
+        self._reached |= self._view.reachable
+        if placement is None or (self.are_enough and placement.born_ms == self._born_ms):
+            return
+        self._born_ms, self.are_enough = placement.born_ms, False
+        awaited = self.awaited
+        self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
+
+    def holds_back(self, request: Request[Any], *, is_taken: bool) -> bool:
+        """Whether a request may bring old data to an empty disk, so that it needs witnesses.
+
+        Args:
+            request: from this node or to it.
+            is_taken: it is this node that answers.
+        """
+        # Only repair writes to a replica without an epoch.
+        is_repair = (
+            is_taken
+            and request.is_write
+            and getattr(request, "epoch", None) == ANY_EPOCH
+            and not getattr(request, "stands_in_for", "")
+        )
+        return (is_repair or isinstance(request, _COPYING)) and not self._refill.is_over
+
+    def refusal(self) -> NotReady:
+        """The answer to a request that is held back."""
+        awaited = listed(self.awaited or ["its cluster"])
+        return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

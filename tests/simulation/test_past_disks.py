@@ -1,0 +1,228 @@
+"""A disk that the cluster has moved past never serves, syncs or votes; nor does a removed node."""
+
+import asyncio
+import contextlib
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.cluster.lineage import ID_BYTES
+from dynamo.core.moves.changes import Changes
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DynamoError, QuorumError, StorageError
+from dynamo.storage.disk.lineage import detached
+from tests.planted import move_bugs
+from tests.simulation.support.accidents import restore, shut_out, snapshot_of
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import remove, split
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(6)]
+R1, R2 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=2, sloppy=False)
+W2, W3 = WriteQuorum(n=3, w=2, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
+THREE = Options(
+    nodes=3,
+    partitions=8,
+    cluster=ClusterConfig(stragglers_s_max=1.0),
+    settings=replace(Options().settings, replica_timeout_s=1.0),
+)
+
+
+async def filled(world):
+    await world.start_all()
+    for key in KEYS:
+        await put(world, "n1", key, "secret", W3)
+
+
+async def delete_for_good(world):
+    for key in KEYS:
+        assert await delete(world, "n1", key, R2, W3)
+    await until(lambda: not any(holders(world, key) for key in KEYS), within_s=60, every_s=1)
+
+
+async def values(world, at, quorum=R2):
+    return {value for key in KEYS for value in seen_in(await get(world, at, key, quorum)).values}
+
+
+async def is_refused(world, name):
+    machine = world.machines[name]
+    await world.start(name)
+    await until(lambda: machine.gave_up or machine.serving, within_s=10)
+    return not machine.serving and "dynamo detach" in machine.gave_up
+
+
+async def on_an_empty_disk(world, name):
+    """Returns the disk that was not mounted."""
+    world.crash(name)
+    old = snapshot_of(world.machines[name])
+    world.wipe(name)
+    await world.start(name)
+    await until(lambda: world.machines[name].serving, within_s=10)
+    return old
+
+
+def go_back(world, name, snapshot):
+    world.crash(name)
+    restore(world.machines[name], snapshot)
+
+
+def test_an_old_disk_that_returns_after_an_empty_one_is_refused_and_stays_so():
+    async def scenario(world):
+        await filled(world)
+        old = await on_an_empty_disk(world, "n3")
+        await delete_for_good(world)
+        go_back(world, "n3", old)
+        assert await is_refused(world, "n3")
+        assert not await values(world, "n1")
+        world.crash("n3")
+        split(world, ["n3"], ["n1", "n2"])
+        assert await is_refused(world, "n3")
+        world.crash("n3")
+        world.wipe("n3")
+        await world.calm()
+
+    in_world(1, THREE, scenario)
+
+
+def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n2")
+        old = await on_an_empty_disk(world, "n3")
+        await until(lambda: world.thinks("n1", "n3") == "up", within_s=5)
+        await put(world, "n1", KEYS[0], "new", W2)
+        go_back(world, "n3", old)
+        await world.start("n3")
+        await until(lambda: world.machines["n3"].serving, within_s=10)
+        with pytest.raises(QuorumError):  # its answer does not count
+            await get(world, "n3", KEYS[0], R2)
+        await world.calm()
+        await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_snapshot_of_a_running_node_is_refused_by_a_peer_that_was_away_for_a_while():
+    async def scenario(world):
+        await filled(world)
+        snapshot = snapshot_of(world.machines["n3"])
+        await delete_for_good(world)
+        world.crash("n2")
+        await put(world, "n1", KEYS[0], "new", W2)
+        world.crash("n1")
+        go_back(world, "n3", snapshot)
+        await world.start("n2")
+        assert await is_refused(world, "n3")
+        await world.start("n1")
+        await until(lambda: world.thinks("n2", "n1") == "up", within_s=5)
+        assert await values(world, "n2") == {"new"}
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_snapshot_that_has_forgotten_a_vote_does_not_fork_the_placement():
+    async def forks(world):
+        await world.start_all()
+        snapshot = snapshot_of(world.machines["n2"])
+        world.crash("n3")
+        await changed(world, Changes(zone={"n1": "a"}), at="n1")
+        world.crash("n1")
+        go_back(world, "n2", snapshot)
+        await asyncio.gather(world.start("n2"), world.start("n3"))
+        await asyncio.sleep(3)
+        with contextlib.suppress(DynamoError):
+            await changed(world, Changes(zone={"n1": "b"}), at="n3")
+        return any(len(known) > 1 for known in world.placements.values())
+
+    assert not in_world(1, THREE, forks)
+    with move_bugs.a_vote_needs_no_witnesses():
+        assert in_world(1, THREE, forks)
+
+
+def test_nodes_that_restart_without_a_dead_one_can_replace_it():
+    async def scenario(world):
+        await filled(world)
+        world.retire("n3")
+        for name in ("n1", "n2"):
+            world.crash(name)
+        await asyncio.gather(*map(world.start, ["n1", "n2", world.add_machine(join="ask")]))
+        await asyncio.sleep(4)
+        await changed(world, Changes(replace={"n3": "n4"}))
+        await world.all_well()
+        assert await values(world, "n4") == {"secret"}
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_removed_node_does_not_refill_an_empty_disk():
+    async def scenario(world):
+        await filled(world)
+        world.crash("n4")
+        await remove(world, "n1", ["n4"])
+        await world.all_well()
+        await delete_for_good(world)
+        split(world, ["n1", "n2"], ["n3", "n4"])
+        await world.start("n4")
+        await on_an_empty_disk(world, "n3")
+        await asyncio.sleep(3)
+        assert await values(world, "n4", R1) == {"secret"}  # and these reads repair nothing
+        await asyncio.sleep(3)
+        world.network.heal_all()
+        await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
+        await until(lambda: world.thinks("n1", "n3") == "up", within_s=5)
+        assert not world.machines["n4"].serving
+        assert not await values(world, "n1", replace(R2, r=3))
+
+    in_world(1, replace(THREE, nodes=4), scenario)
+
+
+def test_snapshots_of_all_nodes_at_different_instants_serve_once_they_are_detached():
+    async def scenario(world):
+        await filled(world)
+        snapshots = {"n3": await on_an_empty_disk(world, "n3")}
+        for name in ("n1", "n2"):
+            await put(world, "n1", key_of(name), "later", W2)
+            await asyncio.sleep(3)
+            snapshots[name] = snapshot_of(world.machines[name])
+        for name, snapshot in snapshots.items():
+            go_back(world, name, snapshot)
+        await world.start("n2")
+        assert await is_refused(world, "n1")
+        for name, machine in world.machines.items():
+            if machine.process:
+                world.crash(name)
+            drawn = world.rng(name).randbytes(ID_BYTES)
+            machine.lineage.write(detached(machine.lineage.read(), drawn))
+        await world.start_all()
+        assert await values(world, "n1") == {"secret"}
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("trouble", ["a full disk", "an earlier release"])
+def test_an_honest_node_is_not_taken_for_an_old_one_after(trouble):
+    def refuse(_lineage):
+        raise StorageError("no space left")
+
+    async def scenario(world):
+        await filled(world)
+        await asyncio.sleep(2)
+        store = world.machines["n3"].lineage
+        for _ in range(2):
+            world.crash("n3", silent=True)
+            if trouble == "a full disk":
+                store.write = refuse
+            else:
+                store.write(replace(store.read(), ticks={}, seen={}))
+            await world.start_all()
+            await put(world, "n1", KEYS[0], "more", W3)
+            await asyncio.sleep(2)
+        assert not any(map(shut_out, world.machines.values()))
+
+    in_world(1, THREE, scenario)

@@ -1,0 +1,87 @@
+"""Nodes are removed on both sides of a split: the smaller side stops, and no data is dropped."""
+
+import asyncio
+
+import pytest
+
+from dynamo.core.cluster.lineage import ID_BYTES
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.storage.disk.lineage import detached
+from tests.simulation.support.accidents import shut_out
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(12)]
+R1, W1 = ReadQuorum(n=3, r=1, notfound_ok=False), WriteQuorum(n=3, w=1)
+
+
+def serving(world):
+    return [name for name in world.names if world.machines[name].serving]
+
+
+async def after_the_heal(world, stays, stops, removed):
+    """`stays` removes all of `stops`, which removes `removed`. Both take a write."""
+    await world.start_all()
+    for key in KEYS:
+        await put(world, "n1", key, "old", WriteQuorum(n=3, w=3))
+    split(world, stays, stops)
+    await remove(world, stops[0], removed)
+    await remove(world, stays[0], stops)
+    await asyncio.sleep(3)
+    for side in (stays, stops):
+        await put(world, side[0], key_of("split"), side[0], W1)
+    world.network.heal_all()
+    await until(lambda: serving(world) == stays, within_s=RESOLVED_S_MAX, every_s=0.5)
+    for side, other in ((stays, stops), (stops, stays)):
+        assert world.node(side[0]).gate.rivals
+        assert set(world.node(side[0]).gate.rivals) <= set(other)
+
+
+def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
+    async def scenario(world):
+        await after_the_heal(world, ["n1", "n3"], ["n2", "n4"], removed=["n1", "n3"])
+        for name in ("n2", "n4"):
+            world.crash(name)
+            lineage = world.machines[name].lineage
+            lineage.write(detached(lineage.read(), world.rng(name).randbytes(ID_BYTES)))
+            await world.start(name)
+        await asyncio.sleep(15)
+        assert serving(world) == world.names
+        for at in ("n1", "n2"):
+            assert seen_in(await get(world, at, key_of("split"), R1)).values == {at}
+
+    in_world(1, Options(nodes=4, partitions=8), scenario)
+
+
+def test_removed_nodes_cannot_end_the_nodes_that_removed_them():
+    async def scenario(world):
+        stays = ["n3", "n4", "n5"]
+        await after_the_heal(world, stays, ["n1", "n2"], removed=["n3", "n4"])
+        for name in world.names:
+            world.crash(name)
+            await world.start(name)
+        await asyncio.sleep(5)
+        assert serving(world) == stays
+        assert "Removed on both sides" in shut_out(world.machines["n1"])
+        for key in KEYS:
+            assert seen_in(await get(world, "n3", key, R1)).values == {"old"}
+
+    in_world(1, Options(nodes=5, partitions=8), scenario)
+
+
+def test_two_sides_that_each_removed_a_dead_node_unite():
+    async def scenario(world):
+        await world.start_all()
+        world.retire("n5")
+        world.retire("n6")
+        split(world, ["n1", "n2"], ["n3", "n4"])
+        await remove(world, "n1", ["n5"])
+        await remove(world, "n3", ["n6"])
+        await world.calm()
+        assert serving(world) == ["n1", "n2", "n3", "n4"]
+
+    in_world(1, Options(nodes=6, partitions=8), scenario)

@@ -1,0 +1,107 @@
+"""Nothing of another cluster is taken, although it has the same name and the same node ids."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.node import elasticity
+from tests.planted.replacing import replaced
+from tests.simulation.support.accidents import other_cluster
+from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+R2, W1, W3 = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=1), WriteQuorum(n=3, w=3)
+SMALL = Options(nodes=3, partitions=8)
+
+
+async def change_a_property(world, at):
+    bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
+    await world.call(at, lambda node: node.bucket_properties.change(bucket, {"r": 1}))
+
+
+@pytest.mark.parametrize("same_instant", [False, True])
+def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_instant):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "live", W3)
+        other = await other_cluster(world, [KEY])
+        facts = world.node("n1").view.facts.hash
+        world.crash("n3")
+        await other.start("n3")
+        await change_a_property(other, "n3")
+        await asyncio.sleep(5)
+        assert world.node("n1").view.facts.hash == facts
+        assert seen_in(await get(world, "n1", KEY, R2)).values == {"live"}
+        assert world.node("n1").gate.strangers == ["n3"]
+        world.crash("n2")
+        world.crash("n1")
+        await world.start("n1")  # it reaches only the stranger, and goes on
+        await until(lambda: world.machines["n1"].serving, within_s=5)
+
+    def founded(right):
+        return lambda *given: right(*given[:-1], 1 if same_instant else given[-1])
+
+    with replaced(elasticity, "founded", founded):
+        in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("holds", ["a key", "a property", "nothing"])
+def test_a_node_that_has_founded_a_cluster_joins_another_only_if_it_holds_nothing(holds):
+    async def scenario(world):
+        await world.start_all()
+        machine = world.machines[world.add_machine()]
+        seeds, machine.seeds = machine.seeds, {"n4": "n4"}
+        await world.start("n4")
+        await until(lambda: machine.serving, within_s=5)
+        if holds == "a key":
+            await put(world, "n4", KEY, "own", W1)
+        elif holds == "a property":
+            await change_a_property(world, "n4")
+        await world.stop("n4")
+        machine.seeds, facts = seeds, world.node("n1").view.facts.hash
+        await world.start("n4")
+        if holds == "nothing":
+            await until(lambda: "n4" in world.node("n1").ring.nodes, within_s=10)
+            return
+        await until(lambda: machine.gave_up, within_s=5)
+        assert "empty data directory" in machine.gave_up
+        assert world.node("n1").view.facts.hash == facts
+
+    in_world(1, SMALL, scenario)
+
+
+def test_a_founder_that_lost_its_disk_and_took_writes_alone_stays_out():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n1")
+        world.wipe("n1")
+        split(world, ["n1"], ["n2", "n3"])
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].serving, within_s=10)
+        await put(world, "n1", KEY, "alone", W1)
+        world.network.heal_all()
+        await until(lambda: world.machines["n1"].gave_up, within_s=5)
+        assert not seen_in(await get(world, "n2", KEY, R2)).values
+
+    in_world(1, SMALL, scenario)
+
+
+def test_a_new_node_with_a_misspelt_cluster_name_says_so_and_stops():
+    async def scenario(world):
+        await world.start_all()
+        world.cluster = replace(world.cluster, name="dynmao")
+        machine = world.machines[world.add_machine()]
+        await world.start("n4")
+        await until(lambda: machine.gave_up, within_s=5)
+        assert "[cluster] name" in machine.gave_up
+        assert world.machines["n1"].serving
+
+    in_world(1, SMALL, scenario)
