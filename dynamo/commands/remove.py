@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import click
+import msgspec
 
 from dynamo.bench.options import asks_nodes
 from dynamo.client.client import Client
@@ -15,6 +16,10 @@ from dynamo.errors import DynamoError
 
 STATUS_S_MAX: Final = 4.0
 TIMEOUT_S: Final = 10.0
+
+
+class _Ring(msgspec.Struct):
+    ring_num_partitions: Annotated[int, msgspec.Meta(ge=1)]
 
 
 @click.command(epilog="\b\nExample:\n  dynamo remove n3")
@@ -39,16 +44,25 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
 
 
 async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
-    """Warn if keys are lost when a node is removed, or if that is not known."""
+    """Warn if keys or replicas are lost when a node is removed, or if that is not known."""
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX) as client:
-            shares = checked(await client.cluster(), MoveStatus).nodes
+            status = checked(await client.cluster(), MoveStatus)
+            partitions = checked(await client.stats(), _Ring).ring_num_partitions
     except DynamoError:
         click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
         return
-    if last := sum(share.last_copies for share in shares if share.node == node):
+    if last := sum(share.last_copies for share in status.nodes if share.node == node):
         said = f"in {many(last, 'partition')}, {node} has the last replica of the keys"
         click.echo(f"{said} with the lowest n_val: they are lost if it is removed", err=True)
+    members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}
+    replicas, left = status.copies // partitions, len(members) - 1
+    if node in members and left < replicas:
+        click.echo(
+            f"{many(left, 'member')} will be left, fewer than n_val: keys lose a replica, and"
+            f" requests that need {replicas} nodes fail until you add a node",
+            err=True,
+        )
 
 
 async def _remove(urls: Sequence[str], node: str, *, even_if_up: bool) -> None:

@@ -13,6 +13,7 @@ from tests.unit.core.moves.clusters import born, surveyed
 
 def says_status(node, survey):
     node.reports("/admin/cluster", msgspec.to_builtins(status_of(survey)))
+    node.reports("/stats", {"ring_num_partitions": len(survey.placement.replicas)})
 
 
 async def removed(node, *options):
@@ -35,9 +36,16 @@ async def test_a_removal_tells_first_how_many_partitions_lose_keys(node, options
 @pytest.mark.parametrize("is_known", [True, False])
 async def test_a_removal_without_a_loss_warns_only_if_that_is_not_known(node, is_known):
     if is_known:
-        says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
+        says_status(node, surveyed(born(5), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node, "--yes")
     assert (done.exit_code, is_removed, not done.stderr) == (0, True, is_known)
+
+
+async def test_a_removal_tells_first_that_fewer_members_than_n_val_will_be_left(node):
+    says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
+    done, is_removed = await removed(node)
+    assert "2 members will be left, fewer than n_val" in done.stderr
+    assert not is_removed
 
 
 async def test_a_removal_is_asked_for_and_told(node):
