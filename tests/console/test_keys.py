@@ -246,3 +246,23 @@ async def test_the_keys_asked_for_most_name_the_silent_nodes(tab):
     await tab.can("/admin/traffic", {"requests_s": 0, "hot": [], "notable": [], "silent": ["n17"]})
     await tab.open("keys")
     await tab.shows("n17")
+
+
+async def test_a_set_is_shown_as_one_value_also_beside_a_delete_and_can_be_deleted(tab, client):
+    await client.create_bucket_type("sets", {"datatype": "set", "w": "all"})
+    await client.activate_bucket_type("sets")
+    request, bucket = tab.page.request, f"{tab.url}/types/sets/buckets/carts"
+    await request.post(f"{bucket}/datatypes/bob", data={"add": "milk"})
+    seen = (await request.get(f"{bucket}/keys/bob")).headers["x-riak-vclock"]
+    await request.post(f"{bucket}/datatypes/bob", data={"add": MARKUP})
+    await tab.open("keys/sets/carts/bob")
+    await tab.shows("is a set", "h1")
+    await tab.shows('"milk"', "pre")
+
+    await request.delete(f"{bucket}/keys/bob", headers={"x-riak-vclock": seen})
+    await tab.click("Look again")
+    await tab.shows("merged from 2 versions")
+    await expect(tab.page.locator("pre span")).to_have_text(["[", json.dumps(MARKUP), "]"])
+    await tab.click("Delete the key…")
+    await tab.confirm("Delete")
+    await tab.shows("is deleted", "h1")

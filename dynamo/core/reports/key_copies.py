@@ -35,6 +35,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         size_bytes: of the whole body.
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
+        datatype: its kind, and then the body is this version's value; empty for a plain object.
     """
 
     deleted: bool
@@ -47,6 +48,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     meta: Sequence[tuple[str, str]]
     indexes: Sequence[tuple[str, str]]
     links: Sequence[Sequence[str]]
+    datatype: str = ""
 
 
 class _Entry(Struct, frozen=True, array_like=True):
@@ -142,10 +144,10 @@ def excerpt_of(encoded: bytes, hint_for: NodeId | None = None) -> Excerpt:
 
 def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
     value = decode_value(encoded)
-    size_bytes = len(encoded)
+    size_bytes, datatype = len(encoded), ""
     if value.datatype_state and (content := to_version(value).content) is not None:
         value = rendered(value, content)
-        size_bytes = len(value.body)
+        size_bytes, datatype = len(value.body), content.kind.value
     is_whole = size_bytes <= bytes_max
     chars_max = None if is_whole else _TYPE_CHARS_MAX
     links = value.links if is_whole else ()
@@ -160,6 +162,7 @@ def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
         meta=value.meta if is_whole else (),
         indexes=value.indexes if is_whole else (),
         links=[[name.decode("utf-8", "surrogateescape") for name in link] for link in links],
+        datatype=datatype,
     )
 
 

@@ -1,13 +1,11 @@
 // The siblings of a key side by side, and the form that replaces them.
 
 import { h, redraw } from "../lib/dom.js";
-import { many, moment, size } from "../lib/format.js";
+import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
 import { confirmDelete, confirmStore, inPlace, metadataOf } from "./changes.js";
-import { essence, mismatch, opened, union } from "./values.js";
-
-const LINES_MAX = 300;
+import { essence, mismatch, opened, shownLines, union } from "./values.js";
 
 /**
  * What is being written. `base` is the sibling whose metadata it will have, and `context` is that
@@ -17,7 +15,7 @@ let draft = null;
 
 function draftFor(name, key) {
   if (draft?.key === key) return draft;
-  const siblings = key.siblings.map(opened);
+  const siblings = key.siblings.map((sibling) => opened(sibling));
   const values = siblings.filter((sibling) => !sibling.deleted);
   const sets = values.map((value) => new Set(value.lines.map(essence)));
   const isCommon = (line) => sets.every((set) => set.has(essence(line)));
@@ -84,11 +82,7 @@ function siblingCard(sibling, number, target, mayWrite) {
     h(
       "pre",
       { tabindex: 0 },
-      deleted
-        ? h("span.muted", "A client deleted the key.")
-        : lines.slice(0, LINES_MAX).map((line) => h(draft.isCommon(line) ? "span" : "mark", line)),
-      lines.length > LINES_MAX &&
-        h("span.muted", `… and ${many(lines.length - LINES_MAX, "more line")}`),
+      deleted ? h("span.muted", "A client deleted the key.") : shownLines(lines, draft.isCommon),
     ),
     metadataOf(sibling).map((pair) => h("p.note", pair.join(": "))),
     !is_whole &&

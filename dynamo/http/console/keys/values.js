@@ -1,9 +1,13 @@
 // Stored values as text. JSON is handled as tokens and never converted, because JavaScript would
 // round its large numbers and reorder its names.
 
+import { h } from "../lib/dom.js";
+import { many } from "../lib/format.js";
+
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 const HEX_BYTES_MAX = 256;
 const INDENT_MAX = 20;
+const LINES_MAX = 300;
 
 const opens = (token) => token === "[" || token === "{";
 const closes = (token) => token === "]" || token === "}";
@@ -29,14 +33,22 @@ export function mismatch(text, type) {
 }
 
 /** A sibling with its `bytes`, its `lines` to show, and its `text` if that can be edited. */
-export function opened(sibling) {
-  const bytes = Uint8Array.from(atob(sibling.body_base64), (character) => character.charCodeAt(0));
+export function opened(sibling, bytes = bytesOf(sibling.body_base64)) {
   const text = sibling.content_encoding ? null : textOf(bytes, sibling.is_whole);
   const lines = text == null ? hexLines(bytes) : linesOf(text, sibling.content_type);
   // A text area would change carriage returns.
   const isEditable = sibling.is_whole && !sibling.deleted && !text?.includes("\r");
   return { ...sibling, bytes, lines, text: isEditable ? text : null };
 }
+
+const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+
+/** The first lines of a value as elements; those that are not common are marked. */
+export const shownLines = (lines, isCommon = () => true) => [
+  lines.slice(0, LINES_MAX).map((line) => h(isCommon(line) ? "span" : "mark", line)),
+  lines.length > LINES_MAX &&
+    h("span.muted", `… and ${many(lines.length - LINES_MAX, "more line")}`),
+];
 
 function textOf(bytes, isWhole) {
   try {
@@ -58,7 +70,8 @@ function hexLines(bytes) {
 }
 
 export function linesOf(text, type) {
-  return (isJsonType(type) && isJson(text) ? indented(text) : text).split(/\r?\n/);
+  const mayBeJson = isJsonType(type) || type.startsWith("application/riak_");
+  return (mayBeJson && isJson(text) ? indented(text) : text).split(/\r?\n/);
 }
 
 /** A line as it is compared with those of other values. */

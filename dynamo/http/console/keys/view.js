@@ -6,6 +6,7 @@ import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, keyField, sign } from "../lib/widgets.js";
 import { bucketLists } from "./buckets.js";
+import { datatypeOf, datatypeView } from "./datatype.js";
 import { editor } from "./editor.js";
 
 export function keysView(page) {
@@ -45,7 +46,7 @@ export function keysView(page) {
       ],
       caveat(entry),
     ),
-    key && editor(page, key, reload),
+    key && (datatypeOf(key) ? datatypeView : editor)(page, key, reload),
   ];
 }
 
@@ -53,6 +54,8 @@ function headline({ siblings, context, allow_mult }) {
   const values = siblings.filter((sibling) => !sibling.deleted).length;
   // Absence is never certain: `copies` omits a silent node that holds a hint from earlier.
   if (!context) return "was not found on any node that answered";
+  const datatype = datatypeOf({ siblings });
+  if (datatype) return `is a ${datatype}`;
   if (!values || (!allow_mult && siblings[0].deleted)) return "is deleted";
   return `has ${values === 1 ? "one value" : `${values} values`}${values < siblings.length ? " and a delete" : ""}`;
 }
@@ -74,9 +77,11 @@ function remarks({ siblings, copies, context, allow_mult }, health) {
     !context && "These nodes would hold it. ",
     siblings.length > 1 && [
       "Clients wrote without having seen each other's writes; ",
-      allow_mult
-        ? "all are kept until somebody settles it. "
-        : "in this bucket a read returns only the newest. ",
+      datatypeOf({ siblings })
+        ? "a read merges them. "
+        : allow_mult
+          ? "all are kept until somebody settles it. "
+          : "in this bucket a read returns only the newest. ",
     ],
     behind.length > 0 &&
       `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair mends that. `,

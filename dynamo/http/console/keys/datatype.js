@@ -1,0 +1,57 @@
+// A key that holds a data type: one value, which only operations change.
+
+import { answer } from "../lib/answers.js";
+import { h } from "../lib/dom.js";
+import { many } from "../lib/format.js";
+import { send } from "../lib/http.js";
+import { objectPath } from "../lib/names.js";
+import { caveat, heading } from "../lib/widgets.js";
+import { confirmDelete } from "./changes.js";
+import { opened, shownLines } from "./values.js";
+
+const NAMES = { gset: "grow-only set", hll: "HyperLogLog" };
+
+/** What the key holds, such as "set"; nothing if it has no value or a plain one. */
+export function datatypeOf({ siblings }) {
+  const values = siblings.filter((sibling) => !sibling.deleted);
+  const kind = values.every((value) => value.datatype) && values[0]?.datatype;
+  return NAMES[kind] ?? kind;
+}
+
+export function datatypeView({ name, mayWrite }, key, reload) {
+  const isMerged = key.siblings.length > 1;
+  // Only the store knows what concurrent versions add up to.
+  const entry = isMerged && answer(objectPath(name), { stamp: key.context, load: readValue });
+  const value = isMerged ? entry.data : opened(key.siblings[0]);
+  const target = { name, key, values: [value], onChanged: reload };
+  return h(
+    "section",
+    heading("The value", isMerged && `merged from ${many(key.siblings.length, "version")}`),
+    value &&
+      h(
+        "div.values",
+        h(
+          "article.value",
+          h("pre", { tabindex: 0 }, shownLines(value.lines)),
+          !value.is_whole && h("p.note", "Only its beginning is shown."),
+        ),
+      ),
+    isMerged && caveat(entry),
+    h(
+      "button.danger",
+      { disabled: !mayWrite, onclick: () => confirmDelete(target) },
+      "Delete the key…",
+    ),
+  );
+}
+
+async function readValue(path) {
+  try {
+    const response = await send({ path });
+    const bytes = new Uint8Array(await response.arrayBuffer());
+    return opened({ content_type: response.headers.get("Content-Type"), is_whole: true }, bytes);
+  } catch (error) {
+    if (error.status !== 404) throw error;
+    return { lines: ["Nothing is left: it was deleted or has expired."], is_whole: true };
+  }
+}
