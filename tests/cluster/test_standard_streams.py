@@ -29,7 +29,10 @@ def settings(tmp_path: Path) -> tuple[Path, str]:
     return path, f"http://127.0.0.1:{port}"
 
 
-@pytest.mark.parametrize("streams", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-", ">/dev/full"])
+@pytest.mark.parametrize(
+    "streams",
+    ["<&-", ">&-", "2>&-", "<&- >&- 2>&-", pytest.param(">/dev/full", marks=pytest.mark.linux)],
+)
 async def test_a_node_serves_without_them(settings: tuple[Path, str], streams: str) -> None:
     path, url = settings
     async with (
