@@ -47,6 +47,7 @@ WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})
 
 Durability = Literal["fsync", "os"]
 Join = Literal["auto", "ask"]
+Logins = Literal["off", "trial", "required"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 LogFormat = Literal["text", "json"]
 
@@ -141,6 +142,7 @@ _Addresses = Annotated[
 _DataDir = Annotated[Path, msgspec.Meta(description="the path of a directory")]
 _Durability = Annotated[Durability, msgspec.Meta(description='"fsync" or "os"')]
 _Join = Annotated[Join, msgspec.Meta(description='"auto" or "ask"')]
+_Logins = Annotated[Logins, msgspec.Meta(description='"off", "trial" or "required"')]
 _LogLevel = Annotated[LogLevel, msgspec.Meta(description='"debug", "info", "warning" or "error"')]
 _LogFormat = Annotated[LogFormat, msgspec.Meta(description='"text" or "json"')]
 
@@ -246,6 +248,8 @@ class NodeConfig:
             `dynamo cluster change --weight` changes it later.
         join: whether the cluster takes this node in by itself when it is new ("auto"), or waits for
             `dynamo cluster change` ("ask"), for example to let it replace another node.
+        logins: whether clients need a user and a password. "off": only to manage users. "trial":
+            what would be refused is counted and logged, and served. "required": it is refused.
         durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
             operating system has it, so it survives the end of the process, but not of the machine.
         map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
@@ -301,6 +305,7 @@ class NodeConfig:
     zone: _Zone = ""
     weight: _Weight = 1
     join: _Join = "auto"
+    logins: _Logins = "off"
     durability: _Durability = "fsync"
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20

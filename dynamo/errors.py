@@ -16,10 +16,13 @@
     |   `-- Corrupted            a record does not match its checksum
     `-- RequestError             a client's request was not done
         |-- BadRequest           the request is invalid (definite)
-        |   |-- UnknownBucketType
+        |   |-- UnknownBucketType, UnknownUser
         |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
         |   |-- NotPresent       a member or field to remove is missing
         |   `-- ObjectTooLarge
+        |-- AccessRefused        the caller may not ask this, or not now (definite)
+        |   |-- InsecureConnection, NotLoggedIn, PermissionDenied
+        |   `-- TooManyRequests  `retry_after_s`
         |-- LevelTooLow          it needs a higher level of the cluster (definite)
         |-- NotReady             this node does not serve yet (definite)
         |-- PlacementPassed      a replica knows a newer placement of the key (definite)
@@ -155,6 +158,10 @@ class UnknownBucketType(BadRequest):
         super().__init__(f"Unknown bucket type: {bucket_type.decode('utf-8', 'surrogateescape')}")
 
 
+class UnknownUser(BadRequest):
+    """There is no user with this name."""
+
+
 class QuorumTooLarge(BadRequest):
     """The request asks for more replicas than its bucket has."""
 
@@ -165,6 +172,32 @@ class NotPresent(BadRequest):
 
 class ObjectTooLarge(BadRequest):
     """The object has more bytes than the setting `object_bytes_max` allows."""
+
+
+class AccessRefused(RequestError):
+    """The caller may not make this request."""
+
+    definite = True
+
+
+class InsecureConnection(AccessRefused):
+    """A login is needed, and the connection is neither encrypted nor local."""
+
+
+class NotLoggedIn(AccessRefused):
+    """The user or the password is missing or wrong."""
+
+
+class PermissionDenied(AccessRefused):
+    """The user lacks a grant."""
+
+
+class TooManyRequests(AccessRefused):
+    """A user's rate limit was reached, or too many passwords were wrong."""
+
+    def __init__(self, text: str, retry_after_s: float) -> None:
+        super().__init__(text)
+        self.retry_after_s = retry_after_s
 
 
 class LevelTooLow(RequestError):

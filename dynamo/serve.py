@@ -10,6 +10,7 @@ import faulthandler
 import gc
 import logging
 import random
+import secrets
 import signal
 import sys
 import time
@@ -20,6 +21,7 @@ from pathlib import Path
 from dynamo import advice, limits
 from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
+from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import DynamoError
 from dynamo.http.server.server import HttpServer
 from dynamo.logs import log_to_stderr
@@ -36,6 +38,7 @@ from dynamo.storage.disk.directory import DataDirectory
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_whole
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import last_words
+from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
 
 log = logging.getLogger(__name__)
@@ -213,7 +216,7 @@ async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterato
             await node.start()
         except OSError as error:
             raise rpc_port(config).explain(error) from error
-        api = Api(node)
+        api = Api(node, local_password=_new_local_password(directory.path))
         api.start()
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
@@ -251,6 +254,16 @@ async def _node(settings: Settings, directory: DataDirectory) -> Node:
     except BaseException:
         await engine.close()
         raise
+
+
+def _new_local_password(directory: Path) -> str:
+    password = generated(secrets.token_bytes(GENERATED_BYTES))
+    try:
+        write_local_admin(directory, password)
+    except OSError as error:  # a full disk must not keep the node from serving reads
+        log.warning("local-admin cannot log in at this node", extra={"reason": str(error)})
+        return ""
+    return password
 
 
 def _wall_clock(offset_s: float) -> Callable[[], int]:

@@ -4,6 +4,8 @@ A rule that is here holds at every door, and the simulation reaches it without o
 """
 
 import asyncio
+import secrets
+from collections.abc import Callable
 from typing import Final
 
 from dynamo.api.admin import Admin
@@ -12,7 +14,10 @@ from dynamo.api.buckets import Buckets
 from dynamo.api.cluster import Cluster
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.large_answers import LargeAnswers
+from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
+from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.users import Users
 from dynamo.node.node import Node
 
 _LARGEST_AT_ONCE_MIN: Final = 4
@@ -28,6 +33,8 @@ class Api:
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
         admin: reports for operators.
+        users: changes users and their grants.
+        logins: decides who may make a request.
         admission: how many requests may be in flight, at all doors together.
         memory_bytes_max: for the values that arrive, and as much for large answers.
         large_answers: the answers that clients have not read yet.
@@ -35,7 +42,20 @@ class Api:
         random_bits: its source of randomness.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(
+        self,
+        node: Node,
+        *,
+        local_password: str = "",
+        secret_bytes: Callable[[int], bytes] = secrets.token_bytes,
+    ) -> None:
+        """Serve a node.
+
+        Args:
+            node: what is served.
+            local_password: of the user `local-admin`; "" if there is none.
+            secret_bytes: draws passwords and salts. The node's randomness is not secret.
+        """
         self._node = node
         self.config = config = node.config
         self.random_bits = node.rng.getrandbits
@@ -44,6 +64,12 @@ class Api:
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.cluster = Cluster(node)
         self.admin = Admin(node, self.buckets)
+        self._passwords = PasswordChecks(secret_bytes)
+        self.users = Users(node, self._passwords, secret_bytes)
+        self.logins = Logins(
+            config.logins, node.view.users, self._passwords, local_password.encode()
+        )
+        node.statistics.add(self.logins.figures())
         self.admission = Admission(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
@@ -74,6 +100,7 @@ class Api:
 
     def stop(self) -> None:
         """End what `start` began."""
+        self._passwords.close()
         if self._beat is not None:
             self._beat.cancel()
 

@@ -39,6 +39,7 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, doubt_of, requi
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
+from dynamo.storage.disk.local_admin import LOCAL_ADMIN_FILE
 
 
 def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> None:
@@ -164,7 +165,10 @@ def _copy_nodes(
             # The format file last: a node refuses a directory without it.
             files = [path for path in (source / node).iterdir() if path.suffix != ".new"]
             names = {file.name for file in files if file.is_file()}
-            copied = sorted(names - {LOCK_FILE, LINEAGE_FILE, BACKUP_FILE}, key=FORMAT_FILE.__eq__)
+            copied = sorted(
+                names - {LOCK_FILE, LOCAL_ADMIN_FILE, LINEAGE_FILE, BACKUP_FILE},
+                key=FORMAT_FILE.__eq__,
+            )
             _copy_files(source / node, copy / node, copied)
 
 

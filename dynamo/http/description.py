@@ -30,6 +30,7 @@ honoured, and an unknown query parameter is ignored. A method that a path does n
 Names in paths are bytes: each part is percent-decoded by itself, and `+` is a blank.
 Before its path is looked at, a request may be answered `400`, if it is none; `431`, if its head is
 too large; `503`, if too much is at work or held. The connection ends with a `400` or `431`.
+Where logins are required, `x-permissions` names the grants that an operation needs.
 Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were stored.
 """
 
@@ -59,7 +60,9 @@ def document(version: str) -> Json:
         "servers": [{"url": "/", "description": "The node that was asked."}],
         "tags": [{"name": name, "description": said} for name, said in TAGS.items()],
         "paths": _paths(),
+        "security": [{}, {"basic": []}],
         "components": {
+            "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
             "schemas": {**_SCHEMAS, **reports.schemas()},
             "parameters": PARAMETERS,
             "headers": HEADERS,

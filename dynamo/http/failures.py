@@ -4,6 +4,7 @@
     UnknownBucketType     404
     NotPresent            412
     ObjectTooLarge        413
+    AccessRefused         401, 403, 426 or 429
     LevelTooLow           409    the cluster has to be upgraded first
     NotReady              503    this node has not joined yet
     Overloaded            503    a limit was reached
@@ -20,19 +21,25 @@ The first line of the text is Riak's, because clients match on it. Further lines
 it is known, and say whether the write may still take effect.
 """
 
+import math
 from typing import Final
 
 from dynamo.errors import (
+    AccessRefused,
     BadRequest,
     CodecError,
     DynamoError,
+    InsecureConnection,
     LevelTooLow,
+    NotLoggedIn,
     NotPresent,
     ObjectTooLarge,
     QuorumError,
     QuorumTooLarge,
     RequestError,
+    TooManyRequests,
     UnknownBucketType,
+    UnknownUser,
 )
 from dynamo.http.reply import HTML, PLAIN, RETRY, Reply, receipt_line, text
 
@@ -44,6 +51,10 @@ _UNTYPED: Final = frozenset({"PW", "node_confirms"})
 _BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
 """Riak's content types for a quorum above `n_val`; that of a read has none."""
 
+_NEEDS_TLS: Final = (
+    "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
+)
+
 
 def reply_to(error: DynamoError, method: str) -> Reply:
     """The answer to a request that ended with `error`."""
@@ -52,6 +63,10 @@ def reply_to(error: DynamoError, method: str) -> Reply:
         said += f"{error.reason}\n"
     if isinstance(error, UnknownBucketType):
         return text(404, str(error))
+    if isinstance(error, UnknownUser):
+        return text(404, said)
+    if isinstance(error, AccessRefused):
+        return failed(method, _access_refused(error), error)
     if isinstance(error, NotPresent):
         return text(412, said)
     if isinstance(error, ObjectTooLarge):
@@ -70,6 +85,20 @@ def reply_to(error: DynamoError, method: str) -> Reply:
     if isinstance(error, CodecError):
         return failed(method, text(503, said), error)
     return failed(method, text(500, f"Error:\n{said}"), error)
+
+
+def _access_refused(error: AccessRefused) -> Reply:
+    """The answer in Riak's status and words; it has no rate limits."""
+    match error:
+        case InsecureConnection():
+            return text(426, _NEEDS_TLS)
+        case NotLoggedIn():
+            return Reply(
+                401, f'{PLAIN}WWW-Authenticate: Basic realm="Riak"\r\n', f"{error}\n".encode()
+            )
+        case TooManyRequests(retry_after_s=wait_s):
+            return Reply(429, f"{PLAIN}Retry-After: {math.ceil(wait_s)}\r\n", f"{error}\n".encode())
+    return text(403, str(error))
 
 
 def failed(method: str, reply: Reply, error: DynamoError | None) -> Reply:

@@ -42,6 +42,7 @@ _FIELDS: Final = {
     "{bucket}": "bucket",
     "{key}": "key",
     "{node}": "key",
+    "{user}": "key",
     "{folder}": "bucket",
     "{file}": "key",
 }

@@ -5,12 +5,16 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import msgspec
 
+from dynamo.api.logins import Origin
+
 T = TypeVar("T")
 
 Headers = Mapping[str, str]
 
 VARYING: Final = frozenset({b"content-length", b"x-riak-vclock", b"x-dynamo-session"})
 """The headers that differ from one request of a client to the next."""
+
+_UNKNOWN: Final = Origin("", is_loopback=False, is_encrypted=False)
 
 
 class Derived(dict[Callable[[Headers], object], object]):
@@ -64,6 +68,7 @@ class Request(msgspec.Struct):
         keeps_alive: whether the client may send another request on the connection.
         is_http_1_0: or older; such a client knows no chunks.
         large_head_bytes: what its head adds to the memory of large heads.
+        origin: of its connection.
     """
 
     method: str
@@ -75,3 +80,4 @@ class Request(msgspec.Struct):
     keeps_alive: bool = True
     is_http_1_0: bool = False
     large_head_bytes: int = 0
+    origin: Origin = _UNKNOWN

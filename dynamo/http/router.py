@@ -1,13 +1,15 @@
 """Finds the handler for a request in the table of routes, and refuses what no handler may see."""
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
 from dynamo.api.api import Api
 from dynamo.core.figures import Figure
+from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
 from dynamo.http.browser_guard import hosts_of, refusal
+from dynamo.http.credentials import credentials_in
 from dynamo.http.description import document_bytes
 from dynamo.http.failures import WRITING
 from dynamo.http.paths import Paths, split_query
@@ -27,6 +29,7 @@ class Router:
     def __init__(self, api: Api, figures: Sequence[Figure]) -> None:
         """`figures` is what the HTTP interface counts."""
         self._api = api
+        self._logins = api.logins
         self._guard = partial(refusal, hosts=hosts_of(api.config))
         resources = Resources(api, figures, partial(document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[Route, Handler]]] = {}
@@ -40,6 +43,7 @@ class Router:
 
         Raises:
             NotReady: this node has not joined yet.
+            AccessRefused: the caller may not make the request.
             DynamoError: the handler failed.
         """
         path, query = split_query(request.raw_path)
@@ -58,9 +62,23 @@ class Router:
             return at_once(text(403, f"{refused}\n"))
         if not (self._api.serving or route.before_join):
             raise NotReady("joining")
+        if self._logins.applies_to(route.needs or ()):
+            credentials = request.derived[credentials_in]
+            if route.needs is not None or credentials is not None:
+                scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
+                needs = route.needs_for(query)
+                if check := self._logins.check(credentials, request.origin, needs, scope):
+                    return _after(check, partial(handler, request, target, query))
         return handler(request, target, query)
 
     def takes(self, request: Request, parameter: str) -> bool:
         """Whether any route at the path of a request has this parameter."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
         return bool(found and any(parameter in route.parameters for route, _ in found[0].values()))
+
+
+async def _after(
+    check: Awaitable[None], handle: Callable[[], Awaitable[Reply | Stream]]
+) -> Reply | Stream:
+    await check
+    return await handle()

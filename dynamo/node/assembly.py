@@ -37,6 +37,7 @@ from dynamo.node.membership.publishing import Publisher
 from dynamo.node.membership.removal import Removal
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.upgrade import Upgrade
+from dynamo.node.membership.users import UserPublisher
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Part
 from dynamo.node.peers.dispatch import Dispatch
@@ -88,6 +89,7 @@ class Assembly(ABC):
         figures: what the parts count and measure, and the doors.
         statistics: takes the figures of the doors, and reports all.
         reports: about this node and about the cluster, for operators.
+        user_publisher: publishes changes of users.
         removal: removes other nodes.
         gate: refuses strangers, disks from the past and removed nodes.
         witnesses: the nodes that have found this one's disk in order.
@@ -186,6 +188,7 @@ class Assembly(ABC):
         self.listing = self._make_listing()
         self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
+        self.user_publisher = UserPublisher(self.view, publisher, self._send)
         self.removal = Removal(self.view, publisher, self.links.peers, self.gate)
 
         self._parts: list[Part] = [

@@ -100,7 +100,8 @@ def test_what_is_no_openapi_is_found() -> None:
 def test_every_reference_leads_somewhere_and_every_component_is_referred_to() -> None:
     components = cast("Mapping[str, Json]", DOCUMENT["components"])
     there = {f"#/components/{kind}/{name}" for kind, held in components.items() for name in held}
-    assert set(_references(DOCUMENT)) == there
+    schemes = {f"#/components/securitySchemes/{n}" for way in DOCUMENT["security"] for n in way}
+    assert {*_references(DOCUMENT), *schemes} == there
 
 
 def test_operations_have_names_of_their_own() -> None:

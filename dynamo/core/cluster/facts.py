@@ -59,6 +59,7 @@ MEMBER = b"m"
 PLACEMENT = b"r"
 PROPERTIES = b"p"
 TYPE = b"t"
+USER = b"u"
 
 _COUNTER_BYTES = 6
 _COUNTER_MAX = 2**47  # in facts from peers: half of the range stays free for later revisions

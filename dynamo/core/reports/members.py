@@ -114,14 +114,15 @@ class Place(Struct, frozen=True, kw_only=True):
 
 
 class Rights(Struct, frozen=True, kw_only=True):
-    """What the caller may do. Whoever reaches the port may do everything.
+    """What the caller may do.
 
     Attributes:
-        authentication: nobody is identified.
-        may_write: data, settings of buckets, and the members.
+        authentication: `none` if whoever reaches the port may do everything but manage users.
+        may_read: the keys of at least one bucket.
+        may_write: the same.
     """
 
-    authentication: Literal["none"] = "none"
+    authentication: Literal["none", "basic"] = "none"
     may_read: bool = True
     may_write: bool = True
 

@@ -120,9 +120,17 @@ RESPONSES: Final[Mapping[str, Json]] = {
         {**TEXT_BODY, **PAGE_BODY},
     ),
     "Forbidden": answer(
-        "A page of another site may have made a browser send this request: `Sec-Fetch-Site`,"
-        " `Origin` or `Referer` says so, or `Host` is no name of this node.",
+        "The user lacks a grant. Or a page of another site may have made a browser send this"
+        " request: `Sec-Fetch-Site`, `Origin` or `Referer` says so, or `Host` is no name of this"
+        " node.",
         TEXT_BODY,
+    ),
+    "NotLoggedIn": answer("The user or the password is missing or wrong.", TEXT_BODY),
+    "NeedsTls": answer("Logins from other machines need HTTPS.", TEXT_BODY),
+    "TooManyRequests": answer(
+        "The user's rate limit is reached, or too many passwords were wrong.",
+        TEXT_BODY,
+        ("Retry-After",),
     ),
     "NoPath": answer("No such bucket type.", PAGE_BODY),
     "UnknownType": answer("No such bucket type.", TEXT_BODY),

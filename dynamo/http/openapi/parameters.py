@@ -67,6 +67,7 @@ _PATH: Final = (
     _name("bucket", "A bucket's name; `%2F` is a slash in it.", BUCKET_BYTES_MAX, "carts"),
     _name("key", "A key; `%2F` is a slash in it.", KEY_BYTES_MAX, "alice"),
     _name("node", "A node's name.", 64, "n3"),
+    _name("user", "A user's name.", 64, "shop"),
     _name("folder", "A folder of the console.", 64, "app"),
     _name("file", "A file in it.", 64, "main.js"),
 )

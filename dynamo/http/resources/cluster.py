@@ -39,14 +39,14 @@ class ClusterChanges:
         body = await self._bodies.read(request)
         if isinstance(body, Reply):
             return body
-        return _reply(await self._plans.plan(_decoded(body, Changes)))
+        return _reply(await self._plans.plan(decoded(body, Changes)))
 
     async def commit(self, request: Request, target: Target, query: str) -> Reply:
         """Begin a plan."""
         body = await self._bodies.read(request)
         if isinstance(body, Reply):
             return body
-        return _reply(await self._plans.commit(_decoded(body, Commit).plan))
+        return _reply(await self._plans.commit(decoded(body, Commit).plan))
 
     async def abort(self, request: Request, target: Target, query: str) -> Reply:
         """Give up what still moves."""
@@ -61,7 +61,8 @@ class ClusterChanges:
         return _reply(await self._cluster.upgrade())
 
 
-def _decoded(body: bytes, wanted: type[_T]) -> _T:
+def decoded(body: bytes, wanted: type[_T]) -> _T:
+    """A body in JSON as a struct; `BadRequest` if it does not fit."""
     try:
         return msgspec.json.decode(body, type=wanted)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:

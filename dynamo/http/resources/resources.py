@@ -17,6 +17,7 @@ from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.server_info import ServerInfo
+from dynamo.http.resources.users import UserRequests
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
 """Size of a body with bucket properties. A bucket may have 64 KiB of them; decoding, checking and
@@ -54,5 +55,6 @@ class Resources:
         statistics.add(figures)
         self.info = ServerInfo(api.admin, description)
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
+        self.users = UserRequests(api, small_bodies)
         self.admin = AdminRequests(api)
         self.reports = api.admin

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.api.admin import FRESH_S, Admin
-from dynamo.core.reports.members import Rights
+from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WHEN_WRITING,
@@ -70,10 +70,10 @@ def _reports() -> Iterator[Route]:
             f"read{schema.removesuffix('Table')}",
             said,
             reported(schema),
+            needs=_needs(path),
             before_join=path != "placement",
         )
 
-    yield own("me", "Rights", "Read what the caller may do.", lambda _: Rights())
     yield own("members", "Members", "Read the members of the cluster.", Admin.members)
     yield own("ring", "RingTable", "Read the owner of each partition.", Admin.ring)
     yield own("placement", "Placement", "Read who serves which keys.", Admin.placement)
@@ -92,6 +92,7 @@ def _reports() -> Iterator[Route]:
         "Wait until all current hints are delivered, superseded or expired.",
         _HINTS_WAITED,
         ("timeout_s",),
+        needs=(Permission.OBSERVE,),
         before_join=True,
     )
     yield Route(
@@ -102,7 +103,15 @@ def _reports() -> Iterator[Route]:
         "Compare the replicas of all partitions.",
         reported("Divergence"),
         ("keys_max", "timeout"),
+        needs=_needs("divergence"),
     )
+
+
+def _needs(report: str) -> tuple[Permission, ...]:
+    if report == "placement":  # every client that goes to primaries directly reads it
+        return ()
+    names_keys = report in ("traffic", "divergence", "tombstones", "each/tombstones")
+    return (Permission.OBSERVE, Permission.LIST_KEYS) if names_keys else (Permission.OBSERVE,)
 
 
 def _of_cluster(name: str) -> Route:
@@ -116,6 +125,7 @@ def _of_cluster(name: str) -> Route:
         f"poll{schema}",
         f"{said}.",
         reported(schema),
+        needs=_needs(name),
     )
 
 
@@ -128,6 +138,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
         f"locate{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
         {**reported("Place"), **unknown},
+        needs=(Permission.GET_PREFLIST,),
         before_join=True,
     )
     yield Route(
@@ -137,6 +148,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
         f"readLocal{form}",
         "Read the asked node's own copy of a key, and its hints for it.",
         reported("Held"),
+        needs=(Permission.OBSERVE, Permission.GET),
         before_join=True,
     )
     yield Route(
@@ -146,6 +158,7 @@ def _of_key(form: str, key: str) -> Iterator[Route]:
         f"readCopies{form}",
         "Read all copies of a key side by side, and their merge; nothing is repaired.",
         {**reported("KeyCopies"), **unknown},
+        needs=(Permission.OBSERVE, Permission.GET),
     )
 
 
@@ -158,6 +171,7 @@ def _changes() -> Iterator[Route]:
         "Remove a node from the cluster for good; others take over its partitions.",
         {**WHEN_WRITING, "204": done("It is removed.")},
         ("force",),
+        needs=(Permission.OPERATE,),
     )
     yield Route(
         "GET",
@@ -166,6 +180,7 @@ def _changes() -> Iterator[Route]:
         "readCluster",
         "Read how far the current move is.",
         reported("MoveStatus"),
+        needs=(Permission.OBSERVE,),
     )
     yield Route(
         "POST",
@@ -174,6 +189,7 @@ def _changes() -> Iterator[Route]:
         "planChanges",
         "Plan changes of the members; nothing happens yet. Refused if they would cost data.",
         {**WITH_BODY, "200": in_json("What the changes would do.", "Preview")},
+        needs=(Permission.OPERATE,),
         body=_body("Changes"),
     )
     yield Route(
@@ -183,6 +199,7 @@ def _changes() -> Iterator[Route]:
         "commitPlan",
         "Begin a plan; refused if the members have changed since.",
         {**WITH_BODY, "200": in_json("The plan has begun.", "Preview")},
+        needs=(Permission.OPERATE,),
         body=_body("Commit"),
     )
     yield Route(
@@ -192,6 +209,7 @@ def _changes() -> Iterator[Route]:
         "abortMove",
         "Give up the current move; partitions that have moved stay where they are.",
         {**WHEN_WRITING, "200": in_json("The cluster afterwards.", "MoveStatus")},
+        needs=(Permission.OPERATE,),
     )
     yield Route(
         "GET",
@@ -200,6 +218,7 @@ def _changes() -> Iterator[Route]:
         "checkUpgrade",
         "Read the level of the cluster, and which nodes keep it from a higher one.",
         reported("UpgradeStatus"),
+        needs=(Permission.OBSERVE,),
     )
     yield Route(
         "POST",
@@ -214,6 +233,7 @@ def _changes() -> Iterator[Route]:
                 "A node is down or too old.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
             ),
         },
+        needs=(Permission.OPERATE,),
     )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WHEN_WRITING,
@@ -48,6 +49,7 @@ def routes() -> Iterator[Route]:
         "Read the properties of a bucket, and list its keys if that is asked for.",
         _listed("KeyList"),
         ("keys", "props", "timeout"),
+        needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )
     yield _change("/riak/{bucket}", "changeOldBucketProperties")
@@ -65,6 +67,7 @@ def _list_buckets(style: str, path: str) -> Route:
         "List the buckets that hold keys; without `buckets` the list is empty.",
         _listed("BucketList"),
         ("buckets", "timeout"),
+        needs=(Permission.LIST_BUCKETS,),
         tag=BUCKETS,
     )
 
@@ -78,6 +81,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         "List the keys of a bucket; without `keys` the answer is an empty object.",
         _listed("KeyList"),
         ("keys", "timeout"),
+        needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
     yield _read(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
@@ -89,6 +93,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         f"reset{style}BucketProperties",
         "Reset a bucket to the properties of its type.",
         {**WHEN_WRITING, "204": done("The bucket is reset."), "404": shared("NoPath")},
+        needs=(Permission.SET_BUCKET,),
         tag=BUCKETS,
     )
 
@@ -102,6 +107,7 @@ def _of_types(types: str) -> Iterator[Route]:
         "listTypes",
         "List all bucket types.",
         reported("TypeList"),
+        needs=(Permission.GET_BUCKET_TYPE,),
     )
     yield Route(
         "GET",
@@ -110,6 +116,7 @@ def _of_types(types: str) -> Iterator[Route]:
         "readTypeStatus",
         "Read state and properties of a bucket type.",
         {**reported("TypeStatus"), **unknown},
+        needs=(Permission.GET_BUCKET_TYPE,),
     )
     yield Route(
         "PUT",
@@ -118,6 +125,7 @@ def _of_types(types: str) -> Iterator[Route]:
         "createType",
         "Create a bucket type, or replace one that is not active.",
         {**WITH_BODY, "204": done("It is created; activate it before use.")},
+        needs=(Permission.SET_BUCKET_TYPE,),
         body=_CHANGES,
     )
     yield Route(
@@ -127,13 +135,21 @@ def _of_types(types: str) -> Iterator[Route]:
         "activateType",
         "Activate a bucket type; refused until every node knows it.",
         {**WHEN_WRITING, "200": in_json("It is active.", "TypeActivated"), **unknown},
+        needs=(Permission.SET_BUCKET_TYPE,),
     )
 
 
 def _read(path: str, name: str, of: str) -> Route:
     said = f"Read the properties of {of}."
     return Route(
-        "GET", path, lambda on: on.buckets.read_properties, name, said, _SHOWN, tag=BUCKETS
+        "GET",
+        path,
+        lambda on: on.buckets.read_properties,
+        name,
+        said,
+        _SHOWN,
+        needs=(Permission.GET_BUCKET if "{bucket}" in path else Permission.GET_BUCKET_TYPE,),
+        tag=BUCKETS,
     )
 
 
@@ -145,6 +161,7 @@ def _change(path: str, name: str) -> Route:
         name,
         "Change properties: all of those given, or none if one of them is refused.",
         _CHANGED,
+        needs=(Permission.SET_BUCKET if "{bucket}" in path else Permission.SET_BUCKET_TYPE,),
         tag=BUCKETS,
         body=_CHANGES,
     )

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.core.users.permissions import Permission
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ALWAYS,
@@ -69,6 +70,7 @@ def routes() -> Iterator[Route]:
         "Read a counter, set, map, gset or hll: the bucket type's `datatype` says which.",
         {**ALWAYS, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
         (*_READING, "include_context"),
+        needs=(Permission.GET,),
         tag=DATATYPES,
     )
     yield Route(
@@ -79,6 +81,7 @@ def routes() -> Iterator[Route]:
         "Update a data type; an increment that is sent again counts again.",
         {**_UPDATED, "200": _VALUE, "204": _DONE},
         (*_UPDATING, "returnbody", "include_context"),
+        needs=(Permission.PUT,),
         tag=DATATYPES,
         body=_OPERATION,
     )
@@ -93,6 +96,7 @@ def routes() -> Iterator[Route]:
             "201": answer("It is made.", json_of("Datatype"), ("Location", *_HEADERS)),
         },
         (*_UPDATING, "returnbody", "include_context"),
+        needs=(Permission.PUT,),
         tag=DATATYPES,
         body=_OPERATION,
     )
@@ -109,6 +113,7 @@ def routes() -> Iterator[Route]:
             "409": shared("LevelTooLow"),
         },
         _READING,
+        needs=(Permission.GET,),
         tag=DATATYPES,
     )
     yield Route(
@@ -119,6 +124,7 @@ def routes() -> Iterator[Route]:
         "Add to a counter of Riak 1.4; a request that is sent again counts again.",
         {**WITH_BODY, "200": _NUMBER, "204": _DONE, "409": _NO_SIBLINGS},
         (*_UPDATING, "returnvalue"),
+        needs=(Permission.PUT,),
         tag=DATATYPES,
         body={
             "description": "The amount.",

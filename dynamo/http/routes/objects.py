@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.core.users.permissions import Permission
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import (
     ANY,
@@ -119,6 +120,7 @@ def routes() -> Iterator[Route]:
             "Store an object under a key that the node draws.",
             _DRAWN,
             _STORING,
+            needs=(Permission.PUT,),
             tag=OBJECTS,
             body=_VALUE,
             is_advertised=False,  # as in Riak
@@ -132,6 +134,7 @@ def routes() -> Iterator[Route]:
                 "Change when an object expires; it undoes no write or delete.",
                 _TOUCHED,
                 (*EXPIRING, *READING, *WRITING, *ANY_OBJECT),
+                needs=(Permission.PUT,),
                 tag=OBJECTS,
             )
             yield Route(
@@ -141,6 +144,7 @@ def routes() -> Iterator[Route]:
                 f"read{style}PreferenceList",
                 "Read who is asked for a key now: reachable primaries, and stand-ins for others.",
                 _PREFERRED,
+                needs=(Permission.GET_PREFLIST,),
                 tag=OBJECTS,
             )
 
@@ -155,6 +159,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         "Read an object: its value, or all siblings.",
         _READ,
         (*READING, *common, "vtag", "If-Modified-Since", "Range", "Accept-Charset"),
+        needs=(Permission.GET,),
         tag=OBJECTS,
     )
     yield Route(
@@ -165,6 +170,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         "Store an object, as PUT does.",
         stored,
         (*_STORING, *common),
+        needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,
     )
@@ -176,6 +182,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         "Store an object; with a context it supersedes what that covers, and nothing else.",
         {**stored, "409": shared("NotUnmodified")},
         (*_STORING, *common, IF_NOT_MODIFIED),
+        needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,
     )
@@ -187,6 +194,7 @@ def _at_key(style: str, path: str) -> Iterator[Route]:
         "Delete an object; with a context only what that covers.",
         _DELETED,
         (*READING, *WRITING, "rw", *common, VCLOCK),
+        needs=(Permission.DELETE,),
         tag=OBJECTS,
     )
 

@@ -4,9 +4,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
-from dynamo.http.openapi.answers import ALWAYS, Answers, in_json, with_empty
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import ALWAYS, Answers, in_json, shared, with_empty
 from dynamo.http.openapi.parameters import references
 from dynamo.http.openapi.parts import Json
+from dynamo.http.parameters import parse_query
+from dynamo.http.paths import DATA_PATHS
 from dynamo.http.resources.resources import Handler, Resources
 
 OBJECTS: Final = "Objects"
@@ -23,6 +26,19 @@ TAGS: Final = {
     ADMIN: "What an operator asks about the cluster, and about one key.",
 }
 
+_SHOWING: Final = {
+    "returnbody": Permission.GET,
+    "returnvalue": Permission.GET,
+    "keys": Permission.LIST_KEYS,
+}
+"""Parameters that make an answer show more, and the permission that this needs."""
+
+_REFUSED: Final[Answers] = {
+    "401": shared("NotLoggedIn"),
+    "426": shared("NeedsTls"),
+    "429": shared("TooManyRequests"),
+}
+
 
 @dataclass(frozen=True, slots=True)
 class Route:
@@ -36,6 +52,8 @@ class Route:
         description: its summary ends at the first colon or semicolon.
         answers: by status.
         parameters: names from `openapi/parameters.py`, for the query and the headers.
+        needs: the permissions, on the bucket or type in the path, or else on any. Empty for any
+            login, and None if it is public.
         tag: the section of the description.
         body: describes the body of the request.
         before_join: it is answered before the node has joined its cluster.
@@ -51,6 +69,7 @@ class Route:
     answers: Answers
     parameters: Sequence[str] = ()
     _: KW_ONLY
+    needs: Sequence[Permission] | None
     tag: str = ADMIN
     body: Json | None = None
     before_join: bool = False
@@ -62,12 +81,26 @@ class Route:
         """All methods that it answers."""
         return ("HEAD", "GET") if self.method == "GET" else (self.method,)
 
+    @property
+    def names_bucket_type(self) -> bool:
+        """Whether its path names a bucket type, or implies the default one."""
+        return "{bucket" in self.path or self.path.startswith(DATA_PATHS)
+
+    def needs_for(self, query: str) -> Sequence[Permission]:
+        """The permissions that a request with this query needs."""
+        needs = self.needs or ()
+        if not query:
+            return needs
+        given = parse_query(query)
+        shown = [name for name in _SHOWING if given.get(name, "false") != "false"]
+        return [*needs, *(_SHOWING[name] for name in shown if name in self.parameters)]
+
     def operation(self, method: str) -> Json:
         """One of its methods in OpenAPI."""
-        name, description, answers = self.name, self.description, self.answers
+        name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Headers only."
-            answers = with_empty(answers)
+            answers = {**with_empty(answers)}
         said: dict[str, object] = {
             "tags": [self.tag],
             "operationId": name,
@@ -78,6 +111,8 @@ class Route:
             said["parameters"] = references(parameters)
         if self.body is not None:
             said["requestBody"] = self.body
+        if self.needs is not None:
+            said["x-permissions"] = [*self.needs]
         return {**said, "responses": dict(sorted(answers.items()))}
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     ALWAYS,
     PAGE_BODY,
@@ -45,6 +46,7 @@ def routes() -> Iterator[Route]:
         "listResources",
         "List the resources that clients of Riak look for.",
         _RESOURCES,
+        needs=None,
         tag=SERVER,
         before_join=True,
     )
@@ -55,6 +57,7 @@ def routes() -> Iterator[Route]:
         "ping",
         "Check that the node serves.",
         {**ALWAYS, "200": answer("The node serves.", bodies(text_html="Text"))},
+        needs=None,
         tag=SERVER,
     )
     yield Route(
@@ -64,6 +67,7 @@ def routes() -> Iterator[Route]:
         "ready",
         "Check that the node serves and has its data: for load balancers and rolling restarts.",
         {**ALWAYS, "200": answer("The node is ready.", bodies(text_html="Text"))},
+        needs=None,
         tag=SERVER,
         before_join=True,
     )
@@ -74,6 +78,7 @@ def routes() -> Iterator[Route]:
         "readStats",
         "Read what the node counts, by Riak's names and its own.",
         {**WITH_FORMS, "200": answer("All figures.", {**json_of("Stats"), **TEXT_BODY}, ("Vary",))},
+        needs=(Permission.OBSERVE,),
         tag=SERVER,
         before_join=True,
     )
@@ -84,6 +89,7 @@ def routes() -> Iterator[Route]:
         "readMetrics",
         "Read what the node counts, for Prometheus.",
         {**ALWAYS, "200": _METRICS},
+        needs=(Permission.OBSERVE,),
         tag=SERVER,
         before_join=True,
     )
@@ -94,6 +100,7 @@ def routes() -> Iterator[Route]:
         "readDescription",
         "Read this description.",
         {**WITH_FORMS, "200": in_json("An OpenAPI 3.1 document.", "Description")},
+        needs=None,
         tag=SERVER,
         before_join=True,
     )
@@ -104,6 +111,7 @@ def routes() -> Iterator[Route]:
         "openConsole",
         "Open the console.",
         {**ALWAYS, "200": answer("The page.", PAGE_BODY)},
+        needs=None,
         before_join=True,
         any_site=True,
     )
@@ -114,6 +122,7 @@ def routes() -> Iterator[Route]:
         "readConsoleFile",
         "Read a script or style.",
         _FILE,
+        needs=None,
         before_join=True,
         any_site=True,
     )

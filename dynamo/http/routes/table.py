@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.http.routes import admin, buckets, datatypes, objects, server
+from dynamo.http.routes import admin, buckets, datatypes, objects, server, users
 
 ROUTES: Final = (
     *server.routes(),
@@ -10,4 +10,5 @@ ROUTES: Final = (
     *objects.routes(),
     *datatypes.routes(),
     *admin.routes(),
+    *users.routes(),
 )

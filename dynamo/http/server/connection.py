@@ -10,6 +10,7 @@ import logging
 from contextlib import suppress
 from typing import Final, cast
 
+from dynamo.api.logins import Origin, origin_of
 from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import reply_to
@@ -51,6 +52,7 @@ class Connection(asyncio.Protocol):
 
     _transport: asyncio.Transport
     _sender: Sender
+    _origin: Origin
     _timer: asyncio.TimerHandle
 
     def __init__(self, dispatcher: Dispatcher, clients: Clients, shedding: Shedding) -> None:
@@ -76,6 +78,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._sender = Sender(self._transport)
+        self._origin = origin_of(transport)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         if not self._clients.add(self):
             self.abort()
@@ -168,6 +171,7 @@ class Connection(asyncio.Protocol):
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
             return
+        request.origin = self._origin
         self._admitted = request
         self._is_busy = True
         if self._wake is not None:

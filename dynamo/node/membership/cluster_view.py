@@ -11,7 +11,16 @@ from collections.abc import Callable
 
 from dynamo.core.buckets.bucket_changes import join_changes
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact, FactBook
+from dynamo.core.cluster.facts import (
+    LEVEL,
+    MEMBER,
+    PLACEMENT,
+    PROPERTIES,
+    TYPE,
+    USER,
+    Fact,
+    FactBook,
+)
 from dynamo.core.cluster.levels import decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
@@ -26,13 +35,15 @@ from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
+from dynamo.core.users.book import ALL_BYTES_MAX, NAMES_MAX, UserBook
+from dynamo.core.users.records import join_users
 from dynamo.errors import CodecError, LevelTooLow, NotReady, Overloaded
 from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
 
-FACTS_MAX = 8192
-FACTS_BYTES_MAX = 64 * 2**20
+FACTS_MAX = 8192 + NAMES_MAX
+FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
 """Limits for all facts (members, bucket types, changed buckets), so that peers cannot fill the
 memory.
 
@@ -41,9 +52,9 @@ Nodes that were cut off from each other may each have accepted that much, and al
 to take the facts of all others. Otherwise they would never become equal.
 """
 
-MEMBERS_MIN = 1024
-MEMBERS_BYTES_MIN = 8 * 2**20
-"""Room that is reserved for members, because they must be known however many other facts exist."""
+MEMBERS_MIN = 1024 + NAMES_MAX
+MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
+"""Reserved for members and users, which must be known however many other facts exist."""
 
 
 class ClusterView:
@@ -54,6 +65,7 @@ class ClusterView:
         facts: all facts, from gossip and from this node.
         membership: the member records among them.
         properties: the bucket types and bucket properties among them.
+        users: the users among them.
         level: limits what this node makes, never what it takes (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
@@ -64,9 +76,10 @@ class ClusterView:
 
     def __init__(self, me: NodeId, partitions: int, properties: PropertyBook) -> None:
         self.me = me
-        self.facts = FactBook(joins={PROPERTIES: join_changes})
+        self.facts = FactBook(joins={PROPERTIES: join_changes, USER: join_users})
         self.membership = Membership()
         self.properties = properties
+        self.users = UserBook()
         self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
@@ -89,7 +102,7 @@ class ClusterView:
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, LEVEL))
+        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL))
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -104,6 +117,9 @@ class ClusterView:
             self.facts.replace(fact)
             self.properties.apply(news)
             self._n_vals = self._overrides = None
+        elif kind == USER:
+            self.users.apply(fact)
+            self.facts.replace(fact)
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)

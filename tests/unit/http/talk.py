@@ -90,9 +90,9 @@ async def connected(server):
 
 
 @asynccontextmanager
-async def serving(node, **how):
+async def serving(node, local_password="", **how):
     """The HTTP interface of `node`, on a port of its own."""
-    api = Api(node)
+    api = Api(node, local_password=local_password)
     api.start()
     server = HttpServer(api, **how)
     await server.start()

@@ -19,12 +19,14 @@ from dynamo.core.reports.members import Members, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
+from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.http.openapi.parts import Json, named, or_null, table
 
-_REQUESTS: Final = (Changes, Commit)
+_REQUESTS: Final = (Changes, Commit, UserChange)
 _REPORTS: Final = (
     *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
+    *(UserInfo, UserList, UserChanged),
     *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus),
 )
 
@@ -44,7 +46,7 @@ def schemas() -> Mapping[str, Json]:
         f"Each{name}": table(or_null(named(name)), "Node to its answer; null if it gave none.")
         for name in ("Stats", "Hints", "Tombstones")
     }
-    return {**_of_structs(_REQUESTS), **reports, **each, "Placement": named("RoutingTable")}
+    return {**reports, **_of_structs(_REQUESTS), **each, "Placement": named("RoutingTable")}
 
 
 def _of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:

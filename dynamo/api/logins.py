@@ -1,0 +1,206 @@
+"""Decides who may make a request: the one check of logins, grants and rate limits for all doors.
+
+A door calls `check` before each request, with what the client sent and what its table says the
+request needs. Nothing is remembered for a connection, so a revocation holds from the next request.
+
+    logins = "off"        only requests that manage users are checked
+             "trial"      all are checked; what would be refused is counted and logged, and served
+             "required"   all are checked
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Sequence
+from hmac import compare_digest
+from typing import Final, NamedTuple
+
+from dynamo.api.password_checks import PasswordChecks
+from dynamo.config import Logins as Mode
+from dynamo.core.figures import Count, Figure
+from dynamo.core.users.book import LOCAL_ADMIN, User, UserBook
+from dynamo.core.users.permissions import Permission, Scope, scope_in_words
+from dynamo.core.users.rates import Rates
+from dynamo.errors import (
+    AccessRefused,
+    InsecureConnection,
+    NotLoggedIn,
+    Overloaded,
+    PermissionDenied,
+    TooManyRequests,
+)
+
+log = logging.getLogger(__name__)
+
+LOG_PAUSE_S: Final = 60.0
+"""A refusal is logged once in this time for each user and kind."""
+
+
+class Origin(NamedTuple):
+    """Where a connection comes from.
+
+    Attributes:
+        host: the client's IP address.
+        is_loopback: it is of this machine.
+        is_encrypted: it uses TLS.
+    """
+
+    host: str
+    is_loopback: bool
+    is_encrypted: bool
+
+
+def origin_of(transport: asyncio.BaseTransport) -> Origin:
+    """Where a connection comes from."""
+    host = (transport.get_extra_info("peername") or [""])[0]
+    is_loopback = host == "::1" or host.removeprefix("::ffff:").startswith("127.")
+    return Origin(host, is_loopback, transport.get_extra_info("ssl_object") is not None)
+
+
+class Credentials(NamedTuple):
+    """What a client logs in with."""
+
+    user: str
+    password: bytes
+
+    def __repr__(self) -> str:
+        return f"Credentials({self.user!r}, ...)"
+
+
+class Logins:
+    """Checks requests against the users of the cluster.
+
+    Attributes:
+        is_required: whether requests for data are refused if they fail the check.
+    """
+
+    def __init__(
+        self, mode: Mode, book: UserBook, passwords: PasswordChecks, local_password: bytes
+    ) -> None:
+        """`local_password` is that of `LOCAL_ADMIN` on this node; empty if there is none."""
+        self._is_on = mode != "off"
+        self.is_required = mode == "required"
+        self._users = book.users
+        self._passwords = passwords
+        self._local_password = local_password
+        self._clock_s = asyncio.get_running_loop().time
+        self._requests = Rates(1.0)
+        self._logged = Rates(LOG_PAUSE_S)
+        self._refused = Counter[type[AccessRefused]]()
+
+    def figures(self) -> Sequence[Figure]:
+        """The refusals, including those that a trial lets pass."""
+        refused = self._refused
+        return [
+            Count(
+                "logins_refused",
+                "requests without a valid login, or without TLS",
+                lambda: refused[NotLoggedIn] + refused[InsecureConnection],
+            ),
+            Count(
+                "permissions_denied", "requests without a grant", lambda: refused[PermissionDenied]
+            ),
+            Count(
+                "requests_rate_limited",
+                "requests above a user's limit, or after too many wrong passwords",
+                lambda: refused[TooManyRequests],
+            ),
+        ]
+
+    def applies_to(self, needs: Sequence[Permission]) -> bool:
+        """Whether `check` looks at such a request at all."""
+        return self._is_on or Permission.ADMIN in needs
+
+    def check(
+        self,
+        credentials: Credentials | None,
+        origin: Origin,
+        needs: Sequence[Permission],
+        scope: Scope,
+    ) -> Awaitable[None] | None:
+        """Check a request that needs these permissions on a scope; with none, only the login.
+
+        Returns None if it may go ahead now. Otherwise the result has to be awaited first.
+
+        Raises:
+            AccessRefused: it may not go ahead, now or when the result is awaited.
+            Overloaded: too many passwords are being checked.
+        """
+        if not self.applies_to(needs):
+            return None
+        is_enforced = self.is_required or Permission.ADMIN in needs
+        try:
+            if not (origin.is_encrypted or origin.is_loopback):
+                raise InsecureConnection("logins need TLS, except from the node's own machine")
+            if credentials is None:
+                raise NotLoggedIn("this request needs a user and a password")
+            if (user := self._recognised(credentials)) is not None:
+                self._authorize(user, needs, scope)
+            elif not self._is_local_admin(credentials, origin):
+                return self._check_slowly(credentials, origin, needs, scope, is_enforced)
+        except AccessRefused as error:
+            self._refuse(error, credentials, origin, is_enforced)
+        return None
+
+    def may(self, credentials: Credentials | None, permission: Permission) -> bool:
+        """Whether a caller whose login was checked has a permission on anything."""
+        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+            return True
+        user = credentials and self._recognised(credentials)
+        return bool(user and any(grant.permission is permission for grant in user.info.grants))
+
+    def _recognised(self, credentials: Credentials) -> User | None:
+        user = self._users.get(credentials.user)
+        is_right = user and self._passwords.recognises(credentials.password, user.passwords)
+        return user if is_right else None
+
+    def _is_local_admin(self, credentials: Credentials, origin: Origin) -> bool:
+        is_asked = credentials.user == LOCAL_ADMIN and origin.is_loopback and self._local_password
+        return bool(is_asked) and compare_digest(credentials.password, self._local_password)
+
+    async def _check_slowly(
+        self,
+        credentials: Credentials,
+        origin: Origin,
+        needs: Sequence[Permission],
+        scope: Scope,
+        is_enforced: bool,
+    ) -> None:
+        named = self._users.get(credentials.user)
+        name, stored = (credentials.user, named.passwords) if named else ("", [])
+        try:
+            await self._passwords.learn(name, credentials.password, stored, origin.host)
+            # Looked up again, as the user may have been changed meanwhile.
+            if (user := self._recognised(credentials)) is None:
+                raise NotLoggedIn("the user or the password is wrong")
+            self._authorize(user, needs, scope)
+        except AccessRefused as error:
+            self._refuse(error, credentials, origin, is_enforced)
+        except Overloaded:
+            if is_enforced:
+                raise
+
+    def _authorize(self, user: User, needs: Sequence[Permission], scope: Scope) -> None:
+        name, limit = user.info.name, user.info.requests_per_s
+        for permission in needs:
+            if not user.may(permission, scope):
+                raise PermissionDenied(
+                    f"Permission denied: User '{name}' does not have '{permission}' on"
+                    f" {scope_in_words(scope)}"
+                )
+        if limit and (wait_s := self._requests.take(name, limit, self._clock_s())):
+            raise TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
+
+    def _refuse(
+        self, error: AccessRefused, credentials: Credentials | None, origin: Origin, enforce: bool
+    ) -> None:
+        # A name that is no user's is not logged: it may be a password in the wrong field.
+        user = credentials.user if credentials and credentials.user in self._users else "-"
+        self._refused[type(error)] += 1
+        if not self._logged.take((user, type(error)), 1, self._clock_s()):
+            log.warning(
+                "a request was refused" if enforce else "a request would be refused",
+                extra={"user": user, "client": origin.host, "reason": str(error)[:300]},
+            )
+        if enforce:
+            raise error

@@ -1,0 +1,105 @@
+"""Checks passwords, so that neither guessing nor slow hashes hold up working applications.
+
+A generated password is checked by one SHA-256. A chosen one is hashed in a thread the first time,
+and recognised by a quick keyed hash from then on. Only passwords that are not recognised count
+against a limit, so nobody can lock out a client that has logged in, or has a generated password.
+"""
+
+import asyncio
+import hashlib
+import ipaddress
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
+from hmac import compare_digest
+from typing import Final
+
+from dynamo.core.users.passwords import hash_chosen, hash_generated, salt_of
+from dynamo.core.users.rates import Rates
+from dynamo.errors import Overloaded, TooManyRequests
+
+ATTEMPTS_MAX: Final = 5
+ATTEMPTS_S: Final = 60.0
+"""So many unrecognised passwords in this time, for one user from one address."""
+
+HASHES_MAX: Final = 16
+"""Slow hashes that may wait for the thread."""
+
+_RECOGNISED_MAX: Final = 8192  # twice the passwords that can be valid at one time
+
+
+class PasswordChecks:
+    """Compares passwords with their stored forms."""
+
+    def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
+        self._secret_bytes = secret_bytes
+        self._attempts = Rates(ATTEMPTS_S)
+        self._recognised: dict[bytes, bytes] = {}  # the keyed hash for a stored form
+        self._hashing: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
+        self._thread = ThreadPoolExecutor(1, "passwords")
+
+    def close(self) -> None:
+        """Drop the hashes that wait."""
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    def recognises(self, password: bytes, stored: Sequence[bytes]) -> bool:
+        """Whether a password is known to be one of these, without a slow hash."""
+        for form in stored:
+            if form in self._recognised:
+                if compare_digest(self._recognised[form], self._keyed(password)):
+                    return True
+            elif compare_digest(form, hash_generated(password)):
+                return True
+        return False
+
+    async def learn(self, user: str, password: bytes, stored: Sequence[bytes], host: str) -> None:
+        """Try a password that is not recognised; if it is right, `recognises` says so afterwards.
+
+        Raises:
+            TooManyRequests: this address has tried too many for this user.
+            Overloaded: too many hashes wait.
+        """
+        salts = [(form, salt_of(form)) for form in stored if form not in self._recognised]
+        keyed, subject = self._keyed(password), (user, _network_of(host))
+        # The connections of one pool all come with the same password at once: that is one attempt.
+        if not any((salt, keyed) in self._hashing for _, salt in salts):
+            now_s = asyncio.get_running_loop().time()
+            if wait_s := self._attempts.take(subject, ATTEMPTS_MAX, now_s):
+                raise TooManyRequests("too many wrong passwords from this address", wait_s)
+        for form, salt in salts:
+            if salt is not None and compare_digest(form, await self.hashed(password, salt)):
+                if len(self._recognised) >= _RECOGNISED_MAX:
+                    del self._recognised[next(iter(self._recognised))]
+                self._recognised[form] = keyed
+                self._attempts.forget(subject)
+                return
+
+    def hashed(self, password: bytes, salt: bytes) -> Awaitable[bytes]:
+        """The stored form of a chosen password.
+
+        Raises:
+            Overloaded: too many hashes wait.
+        """
+        name = salt, self._keyed(password)
+        if name not in self._hashing:
+            if len(self._hashing) >= HASHES_MAX:
+                raise Overloaded(f"{HASHES_MAX} passwords are being checked; try again")
+            loop = asyncio.get_running_loop()
+            self._hashing[name] = loop.run_in_executor(self._thread, hash_chosen, password, salt)
+            self._hashing[name].add_done_callback(lambda _: self._hashing.pop(name))
+        return asyncio.shield(self._hashing[name])
+
+    def _keyed(self, password: bytes) -> bytes:
+        return hashlib.blake2b(password, key=self._key, digest_size=32).digest()
+
+    @cached_property
+    def _key(self) -> bytes:
+        return self._secret_bytes(32)
+
+
+def _network_of(host: str) -> str:
+    """An IPv4 address, or the /64 of an IPv6 address: one machine may have all of that."""
+    if ":" not in host:
+        return host
+    address = ipaddress.IPv6Address(host.partition("%")[0])
+    return str(address.ipv4_mapped or ipaddress.IPv6Network((address, 64), strict=False))

@@ -1,0 +1,66 @@
+"""Creates, changes and removes users."""
+
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.api.password_checks import PasswordChecks
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
+from dynamo.core.users.passwords import GENERATED_BYTES, SALT_BYTES, generated, hash_generated
+from dynamo.errors import BadRequest
+from dynamo.node.node import Node
+
+_NONCE_BYTES: Final = 8
+
+
+class Users:
+    """Requests of administrators. They raise what `UserBook` and `UserPublisher` raise."""
+
+    def __init__(
+        self, node: Node, passwords: PasswordChecks, secret_bytes: Callable[[int], bytes]
+    ) -> None:
+        self._book = node.view.users
+        self._publisher = node.user_publisher
+        self._passwords = passwords
+        self._secret_bytes = secret_bytes
+
+    def all(self) -> UserList:
+        """All users."""
+        return UserList(users=[user.info for _, user in sorted(self._book.users.items())])
+
+    def one(self, name: str) -> UserInfo:
+        """One user."""
+        return self._book.user(name).info
+
+    async def create(self, name: str, change: UserChange) -> UserChanged:
+        """Make a user. It gets a generated password unless `change` has one."""
+        shown, stored = await self._new_password(change)
+        fact = self._book.creation(name, self._secret_bytes(_NONCE_BYTES), change, stored)
+        return await self._publish(name, fact, shown)
+
+    async def change(self, name: str, change: UserChange) -> UserChanged:
+        """Change a user."""
+        if change == UserChange():
+            raise BadRequest("the request names no change")
+        is_wanted = change.generate_password or change.password is not None
+        shown, stored = await self._new_password(change) if is_wanted else (None, None)
+        return await self._publish(name, self._book.change(name, change, stored), shown)
+
+    async def remove(self, name: str) -> UserChanged:
+        """Remove a user with its passwords and grants."""
+        return await self._publish(name, self._book.removal(name), None)
+
+    async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
+        """The password if it is generated, and its stored form."""
+        if change.password is None:
+            password = generated(self._secret_bytes(GENERATED_BYTES))
+            return password, hash_generated(password.encode())
+        if change.generate_password:
+            raise BadRequest("give either password or generate_password")
+        salt = self._secret_bytes(SALT_BYTES)
+        return None, await self._passwords.hashed(change.password.encode(), salt)
+
+    async def _publish(self, name: str, fact: Fact, password: str | None) -> UserChanged:
+        unaware = await self._publisher.publish(fact)
+        user = self._book.users.get(name)
+        return UserChanged(user=user.info if user else None, password=password, unaware=[*unaware])

@@ -1,0 +1,1 @@
+"""Users, their passwords and grants, and limits on what they ask."""

@@ -1,0 +1,178 @@
+"""All users that a node knows, in the form in which requests are checked, and changes of them."""
+
+import re
+from typing import Final
+
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.users.changes import UserChange, UserInfo
+from dynamo.core.users.permissions import (
+    ANY,
+    OF_CLUSTER,
+    OF_TYPES,
+    Grant,
+    Permission,
+    Scope,
+    scope_in_words,
+)
+from dynamo.core.users.records import Name, UserRecord, decode_user, user_fact
+from dynamo.errors import BadRequest, UnknownUser
+
+LOCAL_ADMIN: Final = "local-admin"
+"""The user whose password each node keeps in its data directory. No fact has this name."""
+
+NAMES_MAX: Final = 2048
+"""Of users, including removed ones: the fact of a removal stays."""
+
+USER_BYTES_MAX: Final = 32 * 2**10
+ALL_BYTES_MAX: Final = 4 * 2**20
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
+_PERMISSIONS: Final = frozenset(Permission)
+
+_PASSWORD: Final[Name] = ("password",)
+_OLD_PASSWORD: Final[Name] = ("old password",)
+_RATE: Final[Name] = ("requests_per_s",)
+_GRANT: Final = "grant"
+
+
+class User:
+    """A user that exists.
+
+    Attributes:
+        passwords: in their stored forms; the current one first.
+        info: all the rest.
+    """
+
+    def __init__(self, name: str, record: UserRecord) -> None:
+        held = record.held
+        grants = [
+            Grant(Permission(entry[1]), *entry[2:])
+            for entry in held
+            if len(entry) == 4 and entry[0] == _GRANT and entry[1] in _PERMISSIONS
+        ]
+        self.passwords = [held[entry] for entry in (_PASSWORD, _OLD_PASSWORD) if entry in held]
+        self.info = UserInfo(
+            name=name,
+            grants=grants,
+            requests_per_s=int.from_bytes(held.get(_RATE, b"")[:4], "big"),
+            has_old_password=_OLD_PASSWORD in held,
+        )
+        self._granted = {(grant.permission, grant.scope) for grant in grants}
+
+    def may(self, permission: Permission, scope: Scope) -> bool:
+        """Whether a grant covers this permission on this scope."""
+        granted = self._granted
+        return (
+            (permission, scope) in granted
+            or (permission, (scope[0], b"")) in granted
+            or (permission, ANY) in granted
+        )
+
+
+class UserBook:
+    """The users among the facts.
+
+    Attributes:
+        users: those that exist, by name.
+    """
+
+    def __init__(self) -> None:
+        self.users: dict[str, User] = {}
+        self._records: dict[str, UserRecord] = {}
+        self._sizes_bytes: dict[str, int] = {}
+
+    def apply(self, fact: Fact) -> None:
+        """Take the newest fact about a name.
+
+        Raises:
+            CodecError: it is malformed; nothing has changed.
+        """
+        name, record = decode_user(fact)
+        self._records[name], self._sizes_bytes[name] = record, len(fact.body)
+        if record.is_removed:
+            self.users.pop(name, None)
+        else:
+            self.users[name] = User(name, record)
+
+    def user(self, name: str) -> User:
+        """The user with this name.
+
+        Raises:
+            UnknownUser: there is none.
+        """
+        if name not in self.users:
+            raise UnknownUser(f"there is no user {name!r:.80}")
+        return self.users[name]
+
+    def creation(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
+        """The fact that makes a user; `password` is in its stored form.
+
+        Raises:
+            BadRequest: the name is taken or not valid, there are too many, or as `change`.
+        """
+        if not _NAME.fullmatch(name) or name == LOCAL_ADMIN:
+            raise BadRequest(
+                f"{name!r:.80} cannot be a user's name: it has up to 64 letters, digits and _.@-,"
+                f" begins with a letter or digit, and is not {LOCAL_ADMIN}"
+            )
+        if name in self.users:
+            raise BadRequest(f"the user {name} exists already")
+        if name not in self._records and len(self._records) >= NAMES_MAX:
+            raise BadRequest(f"{NAMES_MAX} names are known: use that of a removed user again")
+        record = self._records.get(name, UserRecord()).created(nonce)
+        return self._changed(name, record, change, password)
+
+    def change(self, name: str, change: UserChange, password: bytes | None) -> Fact:
+        """The fact that changes a user; `password` is the new one in its stored form.
+
+        Raises:
+            BadRequest: there is no such user, or a part of the change would have no effect.
+        """
+        self.user(name)
+        return self._changed(name, self._records[name], change, password)
+
+    def removal(self, name: str) -> Fact:
+        """The fact that removes a user; raises as `user`."""
+        self.user(name)
+        return user_fact(name, self._records[name].removed())
+
+    def _changed(
+        self, name: str, record: UserRecord, change: UserChange, password: bytes | None
+    ) -> Fact:
+        held = record.held
+        values: dict[Name, bytes | None] = {_entry_of(grant): b"" for grant in change.grant}
+        for grant in change.revoke:
+            if _entry_of(grant) not in held:  # a wider grant may still allow it
+                on = scope_in_words(grant.scope)
+                raise BadRequest(f"{name} has no grant of {grant.permission} on exactly {on}")
+            values[_entry_of(grant)] = None
+        if change.keep_old_password and (password is None or change.drop_old_password):
+            raise BadRequest("keep_old_password needs a new password, and no drop_old_password")
+        if password is not None:
+            values[_PASSWORD] = password
+        if password is not None or change.drop_old_password:
+            values[_OLD_PASSWORD] = held.get(_PASSWORD) if change.keep_old_password else None
+        if change.requests_per_s is not None:
+            values[_RATE] = change.requests_per_s.to_bytes(4, "big")
+        fact = user_fact(name, record.changed(values))
+        if change.grant:  # taking something away must always work
+            self._check_size(name, len(fact.body))
+        return fact
+
+    def _check_size(self, name: str, size_bytes: int) -> None:
+        others_bytes = sum(self._sizes_bytes.values()) - self._sizes_bytes.get(name, 0)
+        if size_bytes > USER_BYTES_MAX or others_bytes + size_bytes > ALL_BYTES_MAX:
+            raise BadRequest(
+                f"grants take at most {USER_BYTES_MAX} bytes for one user and {ALL_BYTES_MAX} for"
+                " all: grant on bucket types instead of buckets"
+            )
+
+
+def _entry_of(grant: Grant) -> Name:
+    if grant.bucket and not grant.bucket_type:
+        raise BadRequest("a grant on a bucket needs its bucket type, such as default")
+    if grant.bucket_type and grant.permission in OF_CLUSTER:
+        raise BadRequest(f"{grant.permission} can be granted only on any")
+    if grant.bucket and grant.permission in OF_TYPES:
+        raise BadRequest(f"{grant.permission} can be granted only on a bucket type, or on any")
+    return _GRANT, grant.permission.value, grant.bucket_type, grant.bucket

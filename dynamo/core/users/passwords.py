@@ -1,0 +1,39 @@
+"""Stored forms of passwords: a tag of one byte, then what the tag says.
+
+A generated password has 256 random bits. There is nothing to guess, so SHA-256 protects it, and
+checking it is quick. A password that a person chose is hashed with scrypt at OWASP's cost, which
+takes 16 MiB and some tenths of a second.
+"""
+
+import base64
+import hashlib
+from typing import Final
+
+GENERATED_BYTES: Final = 32
+SALT_BYTES: Final = 16
+
+CHOSEN_CHARS_MIN: Final = 8
+CHOSEN_CHARS_MAX: Final = 256
+
+_GENERATED: Final = b"g"
+_CHOSEN: Final = b"s"
+
+
+def generated(drawn: bytes) -> str:
+    """A password from `GENERATED_BYTES` secret random bytes, safe in a URL and a shell."""
+    return "dyn_" + base64.urlsafe_b64encode(drawn).decode().rstrip("=")
+
+
+def hash_generated(password: bytes) -> bytes:
+    """The stored form of a generated password."""
+    return _GENERATED + hashlib.sha256(password).digest()
+
+
+def hash_chosen(password: bytes, salt: bytes) -> bytes:
+    """The stored form of a chosen password. Slow."""
+    return _CHOSEN + salt + hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=5, dklen=32)
+
+
+def salt_of(stored: bytes) -> bytes | None:
+    """The salt of a chosen password; None for a generated one."""
+    return stored[1 : 1 + SALT_BYTES] if stored[:1] == _CHOSEN else None

@@ -1,0 +1,62 @@
+"""What a user may be granted, and on what. The names are Riak's where it has one."""
+
+import enum
+from typing import Final
+
+import msgspec
+
+
+class Permission(enum.StrEnum):
+    """One kind of request."""
+
+    GET = "riak_kv.get"
+    PUT = "riak_kv.put"
+    DELETE = "riak_kv.delete"
+    LIST_KEYS = "riak_kv.list_keys"
+    GET_PREFLIST = "riak_kv.get_preflist"
+    GET_BUCKET = "riak_core.get_bucket"
+    SET_BUCKET = "riak_core.set_bucket"
+    LIST_BUCKETS = "riak_kv.list_buckets"
+    GET_BUCKET_TYPE = "riak_core.get_bucket_type"
+    SET_BUCKET_TYPE = "riak_core.set_bucket_type"
+    OBSERVE = "dynamo.observe"
+    OPERATE = "dynamo.operate"
+    ADMIN = "dynamo.admin"
+
+
+OF_TYPES: Final = frozenset(
+    {Permission.LIST_BUCKETS, Permission.GET_BUCKET_TYPE, Permission.SET_BUCKET_TYPE}
+)
+"""These cannot be granted on one bucket."""
+
+OF_CLUSTER: Final = frozenset({Permission.OBSERVE, Permission.OPERATE, Permission.ADMIN})
+"""These can be granted only on everything."""
+
+Scope = tuple[bytes, bytes]
+"""A bucket type and a bucket. An empty name stands for all."""
+
+ANY: Final[Scope] = (b"", b"")
+
+
+class Grant(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True):
+    """A permission on everything, on a bucket type, or on one bucket.
+
+    Attributes:
+        permission: such as `riak_kv.get`.
+        bucket_type: empty for all types.
+        bucket: empty for all buckets of the type.
+    """
+
+    permission: Permission
+    bucket_type: str = ""
+    bucket: str = ""
+
+    @property
+    def scope(self) -> Scope:
+        """What it is granted on."""
+        return self.bucket_type.encode(), self.bucket.encode()
+
+
+def scope_in_words(scope: Scope) -> str:
+    """A scope as Riak names it: `any`, `default`, or `default/carts`."""
+    return "/".join(name.decode("utf-8", "backslashreplace") for name in scope if name) or "any"

@@ -1,0 +1,33 @@
+"""Limits how often something may happen, for each of many subjects (token buckets)."""
+
+from collections.abc import Hashable
+from typing import Final
+
+SUBJECTS_MAX: Final = 4096
+"""Beyond this, the subject that was seen longest ago starts afresh."""
+
+
+class Rates:
+    """Allows each subject `count` events in `period_s`, all at once if it has saved them up.
+
+    Instead of its tokens, a subject has the time at which its bucket is full again (GCRA).
+    """
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self._full_at_s: dict[Hashable, float] = {}
+
+    def take(self, subject: Hashable, count: int, now_s: float) -> float:
+        """Count an event and return 0, or refuse it and return the seconds until one is allowed."""
+        before_s = max(self._full_at_s.pop(subject, now_s), now_s)
+        after_s = before_s + self._period_s / count
+        wait_s = after_s - now_s - self._period_s
+        is_allowed = wait_s < 1e-9  # the sum of `count` shares may be rounded up
+        self._full_at_s[subject] = after_s if is_allowed else before_s
+        if len(self._full_at_s) > SUBJECTS_MAX:
+            del self._full_at_s[next(iter(self._full_at_s))]
+        return 0.0 if is_allowed else wait_s
+
+    def forget(self, subject: Hashable) -> None:
+        """Let a subject start afresh."""
+        self._full_at_s.pop(subject, None)

@@ -1,0 +1,105 @@
+"""The fact about one user, and how two versions of it are joined.
+
+Administrators on two sides of a network split may change one user. No revocation may be lost then:
+
+1. A removal wins over everything that was done to that user meanwhile.
+2. A user that is made anew has a later generation, and nothing of the earlier one.
+3. Within a generation each entry (a grant, a password, the limit) is joined by itself. The one that
+   was changed more often wins, and after equally many changes a revocation does.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.core.cluster.facts import USER, Fact
+from dynamo.errors import CodecError
+
+_COUNT_MAX: Final = 2**47
+_Count = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
+
+Name = tuple[str, ...]
+"""Of an entry: its kind, then what tells it from others of the kind."""
+
+
+class Entry(NamedTuple):
+    """One thing that a user has or had. The greater entry wins."""
+
+    changes: _Count = 0
+    is_revoked: bool = True
+    value: bytes = b""
+
+
+class UserRecord(msgspec.Struct, frozen=True, array_like=True):
+    """All that is known of a user's name.
+
+    Attributes:
+        generation: how many users have had the name.
+        is_removed: the last of them was removed.
+        nonce: tells apart users that were made at the same time; the greater one stays.
+        entries: by name, sorted.
+    """
+
+    generation: _Count = 0
+    is_removed: bool = True
+    nonce: bytes = b""
+    entries: tuple[tuple[Name, Entry], ...] = ()
+
+    @property
+    def held(self) -> dict[Name, bytes]:
+        """The values of the entries that are not revoked."""
+        return {name: entry.value for name, entry in self.entries if not entry.is_revoked}
+
+    def created(self, nonce: bytes) -> "UserRecord":
+        """A new user with this name."""
+        return UserRecord(self.generation + 1, False, nonce)
+
+    def removed(self) -> "UserRecord":
+        """This user, removed."""
+        return UserRecord(self.generation)
+
+    def changed(self, values: Mapping[Name, bytes | None]) -> "UserRecord":
+        """This user with other values; None revokes an entry."""
+        entries = dict(self.entries)
+        for name, value in values.items():
+            entries[name] = Entry(
+                entries.get(name, Entry()).changes + 1, value is None, value or b""
+            )
+        return replace(self, entries=tuple(sorted(entries.items())))
+
+    def join(self, other: "UserRecord") -> "UserRecord":
+        """What follows from both versions."""
+        if self._life != other._life:
+            return max(self, other, key=lambda record: record._life)
+        # Sorted, so the greater of two entries of one name comes last and stays.
+        return replace(self, entries=tuple(dict(sorted(self.entries + other.entries)).items()))
+
+    @property
+    def _life(self) -> tuple[int, bool, bytes]:
+        return self.generation, self.is_removed, self.nonce
+
+
+def user_fact(name: str, record: UserRecord) -> Fact:
+    """The fact about a user."""
+    version = record.generation.to_bytes(6, "big")
+    return Fact(USER + name.encode(), version, msgspec.msgpack.encode(record))
+
+
+def decode_user(fact: Fact) -> tuple[str, UserRecord]:
+    """The inverse of `user_fact`.
+
+    Raises:
+        CodecError: it is malformed.
+    """
+    try:
+        return fact.name[1:].decode(), msgspec.msgpack.decode(fact.body, type=UserRecord)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise CodecError(f"not the record of a user: {error!s:.100}") from error
+
+
+def join_users(one: Fact, other: Fact) -> Fact:
+    """The join of two facts about one name; raises as `decode_user`."""
+    name, record = decode_user(one)
+    return user_fact(name, record.join(decode_user(other)[1]))

@@ -1,0 +1,19 @@
+"""The user and password in the header `Authorization` (RFC 7617)."""
+
+import binascii
+
+from dynamo.api.logins import Credentials
+from dynamo.http.request import Headers
+
+
+def credentials_in(headers: Headers) -> Credentials | None:
+    """None without the header, or with a malformed one. The password may have colons."""
+    scheme, _, encoded = headers.get("Authorization", "").partition(" ")
+    try:
+        user, colon, password = binascii.a2b_base64(encoded.strip(), strict_mode=True).partition(
+            b":"
+        )
+    except ValueError:
+        return None
+    is_basic = scheme.lower() == "basic" and colon
+    return Credentials(user.decode("utf-8", "replace"), password) if is_basic else None

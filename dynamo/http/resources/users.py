@@ -1,0 +1,76 @@
+"""The handlers for `/admin/users` and `/admin/me`."""
+
+from collections.abc import Awaitable, Callable
+
+from dynamo.api.api import Api
+from dynamo.core.reports.fields import encode_report
+from dynamo.core.reports.members import Rights
+from dynamo.core.users.changes import UserChange, UserChanged
+from dynamo.core.users.permissions import Permission
+from dynamo.http.credentials import credentials_in
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.paths import Target
+from dynamo.http.reply import JSON, VARY, Reply
+from dynamo.http.request import Request
+from dynamo.http.resources.cluster import decoded
+
+
+class UserRequests:
+    """Handlers that show and change users."""
+
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._users = api.users
+        self._logins = api.logins
+        self._bodies = bodies
+
+    async def rights(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of what the caller may do."""
+        if not self._logins.is_required:
+            return _reply(Rights())
+        credentials, may = request.derived[credentials_in], self._logins.may
+        return _reply(
+            Rights(
+                authentication="basic",
+                may_read=may(credentials, Permission.GET),
+                may_write=may(credentials, Permission.PUT),
+            )
+        )
+
+    async def list(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of all users."""
+        return _reply(self._users.all())
+
+    async def read(self, request: Request, target: Target, query: str) -> Reply:
+        """GET of one user."""
+        return _reply(self._users.one(_name(target)))
+
+    async def create(self, request: Request, target: Target, query: str) -> Reply:
+        """PUT of a new user."""
+        return await self._with_body(request, target, self._users.create)
+
+    async def change(self, request: Request, target: Target, query: str) -> Reply:
+        """POST of changes of a user."""
+        return await self._with_body(request, target, self._users.change)
+
+    async def remove(self, request: Request, target: Target, query: str) -> Reply:
+        """DELETE of a user."""
+        return _reply(await self._users.remove(_name(target)))
+
+    async def _with_body(
+        self,
+        request: Request,
+        target: Target,
+        apply: Callable[[str, UserChange], Awaitable[UserChanged]],
+    ) -> Reply:
+        body = await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        return _reply(await apply(_name(target), decoded(body, UserChange)))
+
+
+def _name(target: Target) -> str:
+    return target.key.decode("utf-8", "replace")
+
+
+def _reply(report: object) -> Reply:
+    return Reply(200, f"{JSON}{VARY}Cache-Control: no-store\r\n", encode_report(report))

@@ -1,0 +1,81 @@
+"""Routes for users and their grants."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, Answers, answer, in_json, json_of
+from dynamo.http.openapi.parts import Json
+from dynamo.http.routes.route import Route, reported
+
+_NEEDS: Final = (Permission.ADMIN,)
+_ONE: Final = "/admin/users/{user}"
+_UNKNOWN: Final[Answers] = {"404": answer("No such user.", TEXT_BODY)}
+_CHANGE: Final[Json] = {"required": True, "content": json_of("UserChange")}
+_CHANGED: Final[Answers] = {
+    **WITH_BODY,
+    **_UNKNOWN,
+    "200": in_json("It is stored here, and sent to all nodes.", "UserChanged"),
+    "409": answer("The cluster is at level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield Route(
+        "GET",
+        "/admin/me",
+        lambda on: on.users.rights,
+        "readRights",
+        "Read what the caller may do.",
+        reported("Rights"),
+        needs=(),
+        before_join=True,
+    )
+    yield Route(
+        "GET",
+        "/admin/users",
+        lambda on: on.users.list,
+        "listUsers",
+        "List all users with their grants.",
+        reported("UserList"),
+        needs=_NEEDS,
+    )
+    yield Route(
+        "GET",
+        _ONE,
+        lambda on: on.users.read,
+        "readUser",
+        "Read the grants of a user.",
+        {**reported("UserInfo"), **_UNKNOWN},
+        needs=_NEEDS,
+    )
+    yield Route(
+        "PUT",
+        _ONE,
+        lambda on: on.users.create,
+        "createUser",
+        "Create a user; refused if it exists.",
+        _CHANGED,
+        needs=_NEEDS,
+        body=_CHANGE,
+    )
+    yield Route(
+        "POST",
+        _ONE,
+        lambda on: on.users.change,
+        "changeUser",
+        "Change the password, the grants or the rate limit of a user.",
+        _CHANGED,
+        needs=_NEEDS,
+        body=_CHANGE,
+    )
+    yield Route(
+        "DELETE",
+        _ONE,
+        lambda on: on.users.remove,
+        "removeUser",
+        "Remove a user with its grants.",
+        _CHANGED,
+        needs=_NEEDS,
+    )

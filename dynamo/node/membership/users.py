@@ -1,0 +1,34 @@
+"""Publishes changes of users, and finds out which nodes have not heard of them."""
+
+from dynamo.core.cluster.facts import Fact, encode_fact
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.publishing import Publisher
+from dynamo.rpc.messages.membership import GossipExchange
+
+CONFIRM_S_MAX = 2.0
+
+
+class UserPublisher:
+    """Tells all nodes at once: an administrator must know where a revoked password still works."""
+
+    def __init__(self, view: ClusterView, publisher: Publisher, send: Send) -> None:
+        self._view = view
+        self._publisher = publisher
+        self._send = send
+
+    async def publish(self, fact: Fact) -> list[NodeId]:
+        """Store a fact and send it to all members. Returns those that did not answer.
+
+        Raises:
+            LevelTooLow: the cluster's level has no users.
+            DynamoError: as `Publisher.publish`.
+        """
+        self._view.require_level(2, "a user")
+        await self._publisher.publish(fact, peers_max=0)
+        message = GossipExchange([encode_fact(fact)], [])
+        requests = dict.fromkeys(sorted(self._view.peers()), message)
+        replies = await call_all(self._send, requests, CONFIRM_S_MAX)
+        return [node for node, reply in replies.items() if isinstance(reply, DynamoError)]

@@ -1,0 +1,134 @@
+"""Two administrators who cannot reach each other change one user."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.users.book import USER_BYTES_MAX, UserBook
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import ANY, Grant, Permission
+from dynamo.core.users.rates import SUBJECTS_MAX, Rates
+from dynamo.core.users.records import UserRecord, decode_user, join_users, user_fact
+from dynamo.errors import BadRequest, CodecError
+
+READ, WRITE = Grant(Permission.GET, "t"), Grant(Permission.PUT, "t", "b")
+
+
+def book_of(*facts):
+    book = UserBook()
+    for fact in facts:
+        book.apply(fact)
+    return book
+
+
+MADE = UserBook().creation("app", b"1", UserChange(grant=[READ]), b"first")
+
+
+def changed(fact=MADE, password=None, **change):
+    return book_of(fact).change("app", UserChange(**change), password)
+
+
+def joined(one, other):
+    assert join_users(one, other) == join_users(other, one)
+    return book_of(join_users(one, other)).users.get("app")
+
+
+@st.composite
+def facts(draw):
+    record = UserRecord()
+    for step in draw(st.lists(st.sampled_from("crsssv"), max_size=6)):
+        if record.is_removed:
+            record = record.created(draw(st.sampled_from([b"1", b"2"])))
+        elif step == "r":
+            record = record.removed()
+        else:
+            value = draw(st.sampled_from([None, b"x", b"y"]))
+            record = record.changed({(draw(st.sampled_from("ab")),): value})
+    return user_fact("app", record)
+
+
+@given(facts(), facts(), facts())
+def test_the_join_is_commutative_associative_and_idempotent(a, b, c):
+    assert join_users(a, b) == join_users(b, a)
+    assert join_users(join_users(a, b), c) == join_users(a, join_users(b, c))
+    assert join_users(a, a) == a
+
+
+@given(st.binary(max_size=40))
+def test_any_bytes_are_a_record_or_a_codec_error(body):
+    try:
+        _, record = decode_user(Fact(b"uapp", b"", body))
+    except CodecError:
+        return
+    assert isinstance(record, UserRecord)
+
+
+def test_a_revocation_survives_any_other_change_at_the_same_time():
+    user = joined(changed(revoke=[READ]), changed(password=b"second", grant=[READ, WRITE]))
+    assert (user.info.grants, user.passwords) == ([WRITE], [b"second"])
+
+
+def test_a_removal_wins_and_a_user_made_anew_has_no_old_rights():
+    removal, granted = book_of(MADE).removal("app"), changed(changed(grant=[WRITE]), b"second")
+    assert joined(removal, granted) is None
+    user = joined(book_of(removal).creation("app", b"0", UserChange(), b"third"), granted)
+    assert (user.info.grants, user.passwords) == ([], [b"third"])
+
+
+def test_a_password_that_one_side_revoked_is_not_kept_by_the_other():
+    user = joined(changed(password=b"a"), changed(password=b"b", keep_old_password=True))
+    assert b"first" not in user.passwords
+
+
+def test_an_old_password_is_valid_until_it_is_dropped():
+    both = changed(password=b"second", keep_old_password=True)
+    assert book_of(both).user("app").passwords == [b"second", b"first"]
+    assert book_of(changed(both, drop_old_password=True)).user("app").passwords == [b"second"]
+
+
+def test_a_grant_covers_its_scope_and_what_is_in_it():
+    user = book_of(changed(grant=[WRITE])).user("app")
+    scopes = [(b"t", b"b"), (b"t", b"c"), (b"t", b""), (b"u", b"b"), ANY]
+    assert [user.may(Permission.GET, scope) for scope in scopes] == [True] * 3 + [False] * 2
+    assert [user.may(Permission.PUT, scope) for scope in scopes] == [True] + [False] * 4
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"grant": [Grant(Permission.ADMIN, "t")]},
+        {"grant": [Grant(Permission.LIST_BUCKETS, "t", "b")]},
+        {"grant": [Grant(Permission.GET, "", "b")]},
+        {"grant": [Grant(Permission.GET, "t", "b" * USER_BYTES_MAX)]},
+        {"revoke": [Grant(Permission.GET, "t", "b")]},
+        {"keep_old_password": True},
+    ],
+)
+def test_a_change_that_would_not_do_what_it_says_is_refused(change):
+    with pytest.raises(BadRequest):
+        changed(**change)
+
+
+@pytest.mark.parametrize("name", ["app", "", "a:b", "a\n", "local-admin", "x" * 65])
+def test_a_name_must_be_free_and_fit_a_login(name):
+    with pytest.raises(BadRequest):
+        book_of(MADE).creation(name, b"1", UserChange(), b"p")
+
+
+@pytest.mark.parametrize("count", [1, 3, 1000])
+def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
+    rates = Rates(1.0)
+    assert [rates.take("a", count, 5.0) for _ in range(count)] == [0.0] * count
+    assert rates.take("a", count, 5.0) == pytest.approx(1 / count)
+    assert not rates.take("b", count, 5.0)
+    allowed = sum(not rates.take("a", count, 5.0 + step / 5000) for step in range(1, 10_001))
+    assert allowed == 2 * count
+
+
+def test_rates_keep_a_bounded_number_of_subjects():
+    rates = Rates(1.0)
+    for subject in range(SUBJECTS_MAX + 1):
+        rates.take(subject, 1, 0.0)
+    assert rates.take(SUBJECTS_MAX, 1, 0.0)
+    assert not rates.take(0, 1, 0.0)

@@ -1,0 +1,251 @@
+"""Whatever is not granted is refused, at every route and however its path is spelt."""
+
+import asyncio
+import base64
+import json
+import logging
+from contextlib import asynccontextmanager
+
+import pytest
+
+from dynamo.api import password_checks
+from dynamo.api.logins import Origin
+from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
+from dynamo.http.routes.table import ROUTES
+from dynamo.http.server import connection
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import PLAIN, connected, serving
+
+NAMES = {"bucket_type": "counters", "bucket": "b", "key": "k", "node": "n9", "user": "nobody"}
+OBJECT = "/buckets/b/keys/k"
+
+
+def basic(user, password):
+    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
+
+
+ADMIN = basic("local-admin", "of this start")
+
+
+class Door:
+    def __init__(self, server, talk):
+        self.server, self.talk, self._made = server, talk, 0
+
+    async def status(self, method, path, login):
+        async with connected(self.server) as talk:
+            return (await talk.ask(method, path, {**PLAIN, **login}, b"")).status
+
+    async def change(self, method, name, **change):
+        body = json.dumps(change).encode()
+        told = await self.talk.ask(method, f"/admin/users/{name}", ADMIN, body)
+        assert told.status == 200, told.body
+        return json.loads(told.body)
+
+    async def user(self, *grants, name=None, **change):
+        """The login of a new user; a grant is a permission and the names of its scope."""
+        self._made += 1
+        name = name or f"user{self._made}"
+        named = [
+            dict(zip(("permission", "bucket_type", "bucket"), g, strict=False)) for g in grants
+        ]
+        made = await self.change("PUT", name, grant=named, **change)
+        return basic(name, made["password"] or change["password"])
+
+
+@asynccontextmanager
+async def door(logins="required"):
+    async with (
+        running(logins=logins) as node,
+        serving(node, local_password="of this start") as server,
+        connected(server) as talk,
+    ):
+        yield Door(server, talk)
+
+
+@pytest.fixture
+def quick_scrypt(monkeypatch):
+    """Counts the slow hashes, and makes them quick."""
+    hashed = []
+
+    def hash_chosen(password, salt):
+        hashed.append(password)
+        return b"s" + salt + password
+
+    monkeypatch.setattr(password_checks, "hash_chosen", hash_chosen)
+    return hashed
+
+
+def narrowest(permission, route, names):
+    """The narrowest grant of a permission that covers a route."""
+    bucket_type = names["bucket_type"] if "{bucket_type}" in route.path else "default"
+    if permission in OF_CLUSTER or not route.names_bucket_type:
+        return (permission,)
+    if permission in OF_TYPES or "{bucket}" not in route.path:
+        return permission, bucket_type
+    return permission, bucket_type, names["bucket"]
+
+
+def test_only_routes_without_data_are_public():
+    public = {route.path for route in ROUTES if route.needs is None}
+    assert public == {
+        "/",
+        "/ping",
+        "/ready",
+        "/openapi.json",
+        "/console",
+        "/console/{folder}/{file}",
+    }
+    assert {route.path for route in ROUTES if route.needs == ()} == {
+        "/admin/me",
+        "/admin/placement",
+    }
+
+
+async def test_each_route_takes_exactly_the_grants_that_it_names():
+    async with door() as at:
+        logins = {}
+
+        async def having(grants):
+            if (key := tuple(grants)) not in logins:
+                logins[key] = await at.user(*grants)
+            return logins[key]
+
+        for route in ROUTES:
+            if not route.needs:
+                continue
+            path = route.path.format(**NAMES)
+            exact = [narrowest(permission, route, NAMES) for permission in route.needs]
+            refused = [
+                [(other,) for other in Permission if other is not one] for one in route.needs
+            ]
+            elsewhere = [(*grant[:-1], "other") if grant[1:] else grant for grant in exact]
+            if elsewhere != exact:
+                refused.append(elsewhere)
+            for method in route.methods:
+                assert await at.status(method, path, {}) == 401, path
+                for grants in refused:
+                    assert await at.status(method, path, await having(grants)) == 403, path
+                status = await at.status(method, path, await having(exact))
+                assert status not in (401, 403, 500), path
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("GET", "//buckets//c/keys/k/"),
+        ("GET", "http://x/buckets/c/keys/k"),
+        ("GET", "/buckets/b%2F../keys/k"),
+        ("GET", "/buckets/b+/keys/k"),
+        ("GET", "/types/multi/buckets/b/keys/k"),
+        ("GET", "/riak/c/k?/buckets/b/keys/k"),
+        ("GET", "/riak/b?keys=true"),
+        ("GET", "/riak/b?props=true;k%65ys=stream"),
+        ("PUT", "/buckets/w/keys/k?returnbody=true"),
+        ("POST", "/riak/w?r%65turnbody=TRUE"),
+    ],
+)
+async def test_no_spelling_reaches_what_is_not_granted(method, path):
+    async with door() as at:
+        login = await at.user(
+            (Permission.GET, "default", "b"),
+            (Permission.GET_BUCKET, "default", "b"),
+            (Permission.PUT, "default", "w"),
+        )
+        assert await at.status("GET", "//types/%64efault/buckets/%62/keys/k", login) == 404
+        assert await at.status(method, path, login) == 403
+
+
+async def test_refusals_are_riaks():
+    async with door() as at:
+        told = await at.talk.ask("GET", OBJECT, {})
+        assert (told.status, told.headers["www-authenticate"]) == (401, 'Basic realm="Riak"')
+        told = await at.talk.ask("PUT", OBJECT, {**PLAIN, **await at.user(name="u")}, b"x")
+        assert told.body == b"Permission denied: User 'u' does not have 'riak_kv.put' on default/b"
+        assert told.headers["x-dynamo-definite"] == "true"
+
+
+@pytest.mark.parametrize(
+    "header", ["", "Basic", "Basic !", "Basic dXNlcg==", "Bearer x", "Basic é"]
+)
+async def test_a_malformed_login_is_none(header):
+    async with door() as at:
+        assert await at.status("GET", OBJECT, {"Authorization": header}) == 401
+
+
+async def test_a_public_route_needs_no_login_but_checks_one_that_is_sent():
+    async with door() as at:
+        assert await at.status("GET", "/ping", {}) == 200
+        assert await at.status("GET", "/ping", basic("app", "wrong")) == 401
+
+
+@pytest.mark.parametrize(("is_encrypted", "statuses"), [(False, [426, 426]), (True, [404, 401])])
+async def test_other_machines_need_tls_and_are_never_the_local_administrator(
+    monkeypatch, is_encrypted, statuses
+):
+    async with door() as at:
+        login = await at.user((Permission.GET,))
+        monkeypatch.setattr(connection, "origin_of", lambda _: Origin("::2", False, is_encrypted))
+        assert [await at.status("GET", OBJECT, who) for who in (login, ADMIN)] == statuses
+
+
+@pytest.mark.parametrize("logins", ["off", "trial"])
+async def test_without_required_logins_only_users_are_locked(logins, caplog):
+    async with door(logins) as at:
+        nobody = await at.user()
+        for login in ({}, nobody, basic("app", "wrong")):
+            assert await at.status("GET", OBJECT, login) == 404
+        stats = json.loads((await at.talk.ask("GET", "/stats", ADMIN)).body)
+        counted = [stats["logins_refused_total"], stats["permissions_denied_total"]]
+        assert counted == ([2, 1] if logins == "trial" else [0, 0])
+        assert ("would be refused" in caplog.text) == (logins == "trial")
+        assert [await at.status("PUT", "/admin/users/x", who) for who in ({}, nobody)] == [401, 403]
+
+
+async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quick_scrypt):
+    async with door() as at:
+        old = await at.user((Permission.GET,), name="app", password="with:a colon")
+        quick_scrypt.clear()
+        statuses = await asyncio.gather(*(at.status("GET", OBJECT, old) for _ in range(20)))
+        assert (statuses, len(quick_scrypt)) == ([404] * 20, 1)
+        await at.change("POST", "app", password="the next one")
+        assert await at.status("GET", OBJECT, old) == 401
+        await at.change("DELETE", "app")
+        assert await at.status("GET", OBJECT, basic("app", "the next one")) == 401
+
+
+async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scrypt):
+    async with door() as at:
+        working = await at.user((Permission.GET,), name="app", password="a chosen one")
+        assert await at.status("GET", OBJECT, working) == 404
+        await at.user(name="idle", password="another one")
+        quick_scrypt.clear()
+        for name in ("app", "idle", "unknown"):
+            statuses = [await at.status("GET", OBJECT, basic(name, n)) for n in range(8)]
+            assert statuses == [401] * 5 + [429] * 3
+        assert len(quick_scrypt) == 5
+        assert await at.status("GET", OBJECT, working) == 404
+
+
+async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on():
+    async with door() as at:
+        greedy = await at.user((Permission.GET,), requests_per_s=1)
+        other = await at.user((Permission.GET,))
+        answers = [await at.talk.ask("GET", OBJECT, greedy) for _ in range(20)]
+        assert answers[0].status == 404
+        assert {told.headers["retry-after"] for told in answers if told.status == 429} == {"1"}
+        assert await at.status("GET", OBJECT, other) == 404
+
+
+@pytest.mark.slow
+async def test_no_secret_is_logged_or_shown_again(caplog):
+    caplog.set_level(logging.DEBUG)
+    async with door() as at:
+        login = await at.user((Permission.GET,), name="app", password="secret-one")
+        generated = (await at.change("PUT", "other"))["password"]
+        for wrong in (basic("app", "secret-two"), basic("secret-three", "app")):
+            assert await at.status("GET", OBJECT, wrong) == 401
+        assert await at.status("GET", OBJECT, login) == 404
+        listed = await at.talk.ask("GET", "/admin/users", ADMIN)
+    said = f"{listed.body}{[vars(record) for record in caplog.records]}"
+    assert "secret-" not in said
+    assert generated not in said
