@@ -10,7 +10,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dynamo.client.client import Client
     from dynamo.client.codecs import JSON, TEXT, Codec
+    from dynamo.client.datatypes.keys import Fetched
+    from dynamo.client.datatypes.operations import Increment, Members
     from dynamo.client.errors import Conflict
+    from dynamo.client.mistakes import UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
     from dynamo.client.values import Context, Found
@@ -25,10 +28,14 @@ __all__ = [
     "Conflict",
     "Context",
     "DynamoError",
+    "Fetched",
     "Found",
+    "Increment",
+    "Members",
     "QuorumError",
     "Session",
     "SyncClient",
+    "UsageWarning",
     "Value",
 ]
 
@@ -38,12 +45,16 @@ _DEFINED_IN = {
     "Conflict": "dynamo.client.errors",
     "Context": "dynamo.client.values",
     "DynamoError": "dynamo.errors",
+    "Fetched": "dynamo.client.datatypes.keys",
     "Found": "dynamo.client.values",
+    "Increment": "dynamo.client.datatypes.operations",
     "JSON": "dynamo.client.codecs",
+    "Members": "dynamo.client.datatypes.operations",
     "QuorumError": "dynamo.errors",
     "Session": "dynamo.client.sessions",
     "SyncClient": "dynamo.client.sync_client",
     "TEXT": "dynamo.client.codecs",
+    "UsageWarning": "dynamo.client.mistakes",
     "Value": "dynamo.core.values",
 }
 

@@ -20,7 +20,7 @@ from dynamo.errors import DeadlineExceeded, QuorumError, RequestError
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 JsonObject = dict[str, Json]
 
-_NOT_FOUND = b"not found"
+_NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')  # of objects, of data types
 _TIMED_OUT = "request timed out"
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
 _ACKS = re.compile(r"\d{1,9}")
@@ -74,7 +74,7 @@ def found(
             siblings=tuple(read_value(*part) for part in parts),
             ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
             context=read_context(answer.headers),
-            reached_primary=_reached_primary(answer),
+            reached_primary=reached_primary(answer),
             resolve=resolve,
             codec=codec,
         )
@@ -91,16 +91,19 @@ def was_there(answer: Answer) -> bool:
         Refused: the server rejected the request.
         BadAnswer: malformed.
     """
-    if _is_not_found(answer):
-        if not _reached_primary(answer):
-            error = QuorumError("PR", needed=1, got=0, definite=True)
-            error.add_note(
-                "only stand-ins answered, and they do not have the key; it may exist nevertheless"
-            )
-            raise error
+    if is_not_found(answer):
+        if not reached_primary(answer):
+            raise only_stand_ins()
         return False
     expect(answer, 204, read=False)
     return True
+
+
+def only_stand_ins() -> QuorumError:
+    """The error of a removal that found nothing to remove, but reached no primary."""
+    error = QuorumError("PR", needed=1, got=0, definite=True)
+    error.add_note("only stand-ins answered, and they do not have the key; it may exist anyway")
+    return error
 
 
 def require_route(answer: Answer, feature: str) -> Answer:
@@ -114,9 +117,21 @@ def require_route(answer: Answer, feature: str) -> Answer:
     return answer
 
 
+def is_not_found(answer: Answer) -> bool:
+    """Whether the key is missing, and not its bucket type or the route."""
+    return answer.status == 404 and (
+        DELETED in answer.headers or _NOT_FOUND.fullmatch(answer.body.strip()) is not None
+    )
+
+
+def reached_primary(answer: Answer) -> bool:
+    """False if only stand-ins answered."""
+    return answer.headers.get(PRIMARIES) != "0"
+
+
 def is_served(answer: Answer) -> bool:
     """Whether a request for a key was done, also if it found nothing, and not rejected."""
-    return answer.status <= 300 or _is_not_found(answer)
+    return answer.status <= 300 or is_not_found(answer)
 
 
 def expect(answer: Answer, *statuses: int, read: bool) -> None:
@@ -152,7 +167,7 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
 
 def _parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
     """The headers and the body of each sibling."""
-    if _is_not_found(answer):
+    if is_not_found(answer):
         return ()
     # 204: a write returned an empty value.
     expect(answer, 200, 204, 300, read=False)
@@ -162,14 +177,6 @@ def _parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
         return [(answer.headers, answer.body)]
     boundary = boundary_of(answer.headers.get("content-type", ""))
     return list(split_parts(answer.body, boundary))
-
-
-def _is_not_found(answer: Answer) -> bool:
-    return answer.status == 404 and (DELETED in answer.headers or answer.body.strip() == _NOT_FOUND)
-
-
-def _reached_primary(answer: Answer) -> bool:
-    return answer.headers.get(PRIMARIES) != "0"
 
 
 def _text(answer: Answer) -> str:

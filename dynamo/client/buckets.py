@@ -18,6 +18,7 @@ from dynamo.client.answers import (
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.codecs import Codec, T, decoded, encoded
+from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import BadAnswer
 from dynamo.client.headers import VCLOCK, write_headers
 from dynamo.client.mistakes import warn_of_idle_resolver, warn_of_misspelt
@@ -200,6 +201,22 @@ class BucketClient(Generic[T]):
             place = self._requests.key(key)
             value = await self._shared.loads.share(place, read_again_or_load, wait_s)
         return decoded(value, self._codec)
+
+    def counter(self, key: Name) -> CounterKey:
+        """The counter of this key. The bucket's type must have the datatype `counter`."""
+        return CounterKey(self._requests, key)
+
+    def set(self, key: Name) -> SetKey:
+        """The set of this key. The bucket's type must have the datatype `set` or `gset`."""
+        return SetKey(self._requests, key)
+
+    def map(self, key: Name) -> MapKey:
+        """The map of this key. The bucket's type must have the datatype `map`."""
+        return MapKey(self._requests, key)
+
+    def hll(self, key: Name) -> HllKey:
+        """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
+        return HllKey(self._requests, key)
 
     def list_keys(self, *, timeout_s: float = LISTING_S) -> AsyncIterator[str]:
         """All keys of the bucket, in no order. Costly: it reads the whole bucket."""

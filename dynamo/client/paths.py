@@ -53,14 +53,14 @@ def bucket_path(bucket: Bucket) -> str:
     return f"{type_path(bucket.bucket_type)}/buckets/{_quoted(bucket.bucket)}"
 
 
-def key_path(key: Key) -> str:
-    """The path of an object.
+def key_path(key: Key, resource: Literal["keys", "datatypes", "counters"] = "keys") -> str:
+    """The path of an object, or of the data type that it holds.
 
     Raises:
         BadRequest: a name is empty or too long.
     """
     encode_key(key)
-    return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/keys/{_quoted(key.key)}"
+    return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_quoted(key.key)}"
 
 
 def admin_path(report: str, key: Key) -> str:

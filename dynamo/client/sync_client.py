@@ -17,6 +17,7 @@ from dynamo.client.bucket_requests import OnReceipt
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.codecs import NO_CODEC, Codec, T
+from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.network.blocking import BlockingConnections, finish, iterate
 from dynamo.client.paths import Name
 from dynamo.client.values import Resolver
@@ -34,24 +35,57 @@ class _Wrapper(Generic[_A]):
         self._wrapped = wrapped
 
 
+def _wrapping(
+    method: Callable[Concatenate[Any, _P], _A], convert: Callable[[_A], _R]
+) -> Callable[Concatenate[_Wrapper[Any], _P], _R]:
+    """A method that calls `method` of the wrapped object, and converts its result."""
+
+    @wraps(method)
+    def run(self: _Wrapper[Any], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        return convert(method(self._wrapped, *args, **kwargs))
+
+    return run
+
+
 def _blocking(
     method: Callable[Concatenate[Any, _P], Awaitable[_R]],
 ) -> Callable[Concatenate[_Wrapper[Any], _P], _R]:
-    @wraps(method)
-    def run(self: _Wrapper[Any], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        return finish(method(self._wrapped, *args, **kwargs))
-
-    return run
+    return _wrapping(method, finish)
 
 
 def _iterating(
     method: Callable[Concatenate[Any, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate[_Wrapper[Any], _P], Iterator[_R]]:
-    @wraps(method)
-    def run(self: _Wrapper[Any], /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
-        return iterate(method(self._wrapped, *args, **kwargs))
+    return _wrapping(method, iterate)
 
-    return run
+
+class SyncCounterKey(_Wrapper[CounterKey]):
+    """A counter; see `CounterKey`."""
+
+    get = _blocking(CounterKey.get)
+    increment = _blocking(CounterKey.increment)
+
+
+class SyncSetKey(_Wrapper[SetKey]):
+    """A set; see `SetKey`."""
+
+    get = _blocking(SetKey.get)
+    add = _blocking(SetKey.add)
+    remove = _blocking(SetKey.remove)
+
+
+class SyncMapKey(_Wrapper[MapKey]):
+    """A map; see `MapKey`."""
+
+    get = _blocking(MapKey.get)
+    update = _blocking(MapKey.update)
+
+
+class SyncHllKey(_Wrapper[HllKey]):
+    """A HyperLogLog; see `HllKey`."""
+
+    get = _blocking(HllKey.get)
+    add = _blocking(HllKey.add)
 
 
 class SyncBucketClient(_Wrapper[BucketClient[T]]):
@@ -64,6 +98,10 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     touch = _blocking(BucketClient.touch)
     update = _blocking(BucketClient[T].update)
     get_or_load = _blocking(BucketClient[T].get_or_load)
+    counter = _wrapping(BucketClient.counter, SyncCounterKey)
+    set = _wrapping(BucketClient.set, SyncSetKey)
+    map = _wrapping(BucketClient.map, SyncMapKey)
+    hll = _wrapping(BucketClient.hll, SyncHllKey)
     list_keys = _iterating(BucketClient.list_keys)
     properties = _blocking(BucketClient.properties)
     set_properties = _blocking(BucketClient.set_properties)

@@ -103,11 +103,16 @@ async def get(
     else:
         _print_siblings(target, found)
     if not found.reached_primary:
-        what = "there may be a newer value" if found.values else "the key may exist anyway"
-        click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
+        warn_of_stand_ins(has_value=bool(found.values))
     if not found.values:
         return Exit.NOT_FOUND
     return Exit.SIBLINGS if len(found.siblings) > 1 else Exit.DONE
+
+
+def warn_of_stand_ins(*, has_value: bool) -> None:
+    """Say what it means that a read reached no primary."""
+    what = "there may be a newer value" if has_value else "the key may exist anyway"
+    click.echo(f"no primary of the key could be reached, only stand-ins: {what}", err=True)
 
 
 def _print_siblings(target: Target, found: Found) -> None:
@@ -177,7 +182,9 @@ async def put(
     return Exit.DONE
 
 
-def write_options(w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None) -> PutOptions:
+def write_options(
+    w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None = None
+) -> PutOptions:
     """The client's options for those of a command."""
     # All acknowledgements are durable. Without `dw`, the bucket's own could ask for more than `w`.
     return PutOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)

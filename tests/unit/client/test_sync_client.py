@@ -11,9 +11,10 @@ import pytest
 from aiohttp import web
 
 from dynamo import TEXT, Client, SyncClient
+from dynamo.client import sync_client
 from dynamo.client.buckets import BucketClient
+from dynamo.client.datatypes.keys import DataTypeKey
 from dynamo.client.errors import Unreachable
-from dynamo.client.sync_client import SyncBucketClient
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import MISSING, STORED, VCLOCK, node, refusing_url, says
 
@@ -35,11 +36,9 @@ def surface(kind):
     }
 
 
-@pytest.mark.parametrize(
-    ("blocking", "awaited"), [(SyncClient, Client), (SyncBucketClient, BucketClient)]
-)
-def test_it_has_the_methods_and_arguments_of_the_asynchronous_client(blocking, awaited):
-    assert surface(blocking) == surface(awaited)
+@pytest.mark.parametrize("awaited", [Client, BucketClient, *DataTypeKey.__subclasses__()])
+def test_it_has_the_methods_and_arguments_of_the_asynchronous_client(awaited):
+    assert surface(getattr(sync_client, f"Sync{awaited.__name__}")) == surface(awaited)
 
 
 def test_it_is_created_like_the_asynchronous_client_and_raises_the_same_errors():

@@ -1,0 +1,1 @@
+"""Counters, sets and maps, whose concurrent updates the cluster merges by itself."""

@@ -1,0 +1,234 @@
+"""One key that holds a data type. Created by `counter`, `set`, `map` and `hll` of a bucket.
+
+Like any write, an update goes to the next endpoint only if it certainly had no effect. A repeated
+increment would count twice, so after an error that is not `definite` the application decides.
+
+A removal takes away what one read has shown, and spares concurrent adds. The caller passes the
+context of that read, or the client reads first.
+"""
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, ClassVar, Generic, TypeVar, Unpack
+
+from dynamo.client.answers import (
+    Answer,
+    Json,
+    JsonObject,
+    expect,
+    is_not_found,
+    only_stand_ins,
+    reached_primary,
+    require_route,
+)
+from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.datatypes.operations import (
+    Changes,
+    Members,
+    counter_operation,
+    map_operation,
+    read_fields,
+    read_members,
+    read_number,
+    removes_any,
+    set_operation,
+)
+from dynamo.client.errors import BadAnswer
+from dynamo.client.headers import read_ttl_s
+from dynamo.client.options import KeyOptions, ReadOptions, UpdateOptions, check_options, only
+from dynamo.client.paths import Name, key_path
+from dynamo.client.requests import Request
+from dynamo.client.values import Context
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.errors import BadRequest, DynamoError
+
+_V = TypeVar("_V")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fetched(Generic[_V]):
+    """The result of a read of a data type.
+
+    Attributes:
+        value: all concurrent updates merged; 0 or empty if the key does not exist.
+        exists: False if it was never written, was deleted or has expired.
+        context: of a set or map; pass it to a removal that follows from this read.
+        ttl_s: the seconds until the key expires; None if it does not.
+        reached_primary: see `Found`.
+    """
+
+    value: _V
+    exists: bool
+    context: Context | None = None
+    ttl_s: float | None = None
+    reached_primary: bool = True
+
+
+class DataTypeKey(Generic[_V]):
+    """What all data types have in common."""
+
+    _kinds: ClassVar[tuple[str, ...]]
+    _empty: ClassVar[Json]
+    _read: Callable[[Json], _V]
+
+    def __init__(self, requests: BucketRequests, name: Name) -> None:
+        self._requests = requests
+        self._key = requests.key(name)
+        # Buckets without a type have only the counters of Riak 1.4, which are plain numbers.
+        self._is_plain = self._key.bucket_type == DEFAULT_BUCKET_TYPE
+        if self._is_plain and "counter" not in self._kinds:
+            raise self._needs_type("the bucket has no type")
+        self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
+
+    async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
+        """Read the key. A missing key is no error."""
+        request = Request(method="GET", path=self._path)
+        return self._fetched(await self._ask(request, options, ReadOptions), read=True)
+
+    async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> Answer:
+        request = Request(
+            method="POST",
+            path=self._path,
+            options=[("returnvalue" if self._is_plain else "returnbody", returns or None)],
+            headers={"content-type": "application/json"},
+            body=json.dumps(operation).encode(),
+        )
+        try:
+            answer = await self._ask(request, options, UpdateOptions)
+        except DynamoError as error:
+            if not error.definite:
+                error.add_note(
+                    "the update may have been applied; a repeated increment counts twice"
+                )
+            raise
+        expect(answer, 200 if returns else 204, read=False)
+        return answer
+
+    async def _apply(
+        self, operation: JsonObject, context: Context | None, options: KeyOptions
+    ) -> None:
+        check_options(options, UpdateOptions)
+        if operation:
+            seen: JsonObject = {} if context is None else {"context": str(context)}
+            await self._update(operation | seen, options, returns=False)
+
+    async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
+        check_options(options, UpdateOptions)
+        seen = await self.get(**only(options, ReadOptions))
+        if not seen.exists and not seen.reached_primary:
+            raise only_stand_ins()
+        return seen
+
+    async def _ask(self, request: Request, options: KeyOptions, kind: type[KeyOptions]) -> Answer:
+        answer = await self._requests.ask(self._key, request, options, kind)
+        if answer.status == 403 and b"datatype" in answer.body:
+            raise self._needs_type("the bucket's type has no datatype")
+        return require_route(answer, "data types")
+
+    def _fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
+        exists = not is_not_found(answer)
+        if exists:
+            expect(answer, 200, read=read)
+        try:
+            if self._is_plain:
+                said: Any = {"type": "counter", "value": int(answer.body) if exists else 0}
+            else:
+                said = json.loads(answer.body)
+            if said["type"] in self._kinds:
+                return Fetched(
+                    value=self._read(said["value"] if exists else self._empty),
+                    exists=exists,
+                    context=Context.parse(said["context"]) if said.get("context") else None,
+                    ttl_s=read_ttl_s(answer.headers),
+                    reached_primary=reached_primary(answer),
+                )
+        except (ValueError, LookupError, TypeError, RecursionError, DynamoError) as error:
+            raise BadAnswer(f"not the value of a data type: {error!r}", definite=read) from error
+        raise self._needs_type(f"the bucket's type has the datatype {said['type']}")
+
+    def _needs_type(self, reason: str) -> BadRequest:
+        kind = self._kinds[0]
+        return BadRequest(
+            f"{reason}; use a bucket type that was created for this one, as by"
+            f' `dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\'`'
+        )
+
+
+class CounterKey(DataTypeKey[int]):
+    """A whole number of 64 bits."""
+
+    _kinds = ("counter",)
+    _empty = 0
+    _read = staticmethod(read_number)
+
+    async def increment(self, by: int = 1, **options: Unpack[UpdateOptions]) -> int:
+        """Add `by`, which may be negative, and return the sum.
+
+        The sum is no unique id: in a partition, two clients can get the same. After an error that
+        is not `definite`, the increment may have been counted.
+        """
+        answer = await self._update(counter_operation(by), options, returns=True)
+        return self._fetched(answer, read=False).value
+
+
+class SetKey(DataTypeKey[frozenset[str]]):
+    """A set of texts. In a bucket type with the datatype `gset`, it can only grow."""
+
+    _kinds = ("set", "gset")
+    _empty: ClassVar[Json] = []
+    _read = staticmethod(read_members)
+
+    async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
+        """Add members. Safe to repeat."""
+        await self._apply(set_operation(Members(add=members)), None, options)
+
+    async def remove(
+        self, *members: str, context: Context | None = None, **options: Unpack[UpdateOptions]
+    ) -> None:
+        """Remove members as `context` has seen them, or as a read sees them now.
+
+        A member that is added again at the same time stays. One that is missing is no error.
+        """
+        operation = set_operation(Members(remove=members))
+        if context is None:
+            seen = await self._read_before_removal(options)
+            if not seen.exists:
+                return
+            context = seen.context
+        await self._apply(operation, context, options)
+
+
+class HllKey(DataTypeKey[int]):
+    """A HyperLogLog: an estimate of how many different texts were added, in constant space."""
+
+    _kinds = ("hll",)
+    _empty = 0
+    _read = staticmethod(read_number)
+
+    async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
+        """Count members. Safe to repeat."""
+        await self._apply(set_operation(Members(add=members)), None, options)
+
+
+class MapKey(DataTypeKey[dict[str, Any]]):
+    """Named fields: registers (text), flags, counters, sets and nested maps."""
+
+    _kinds = ("map",)
+    _empty: ClassVar[Json] = {}
+    _read = staticmethod(read_fields)
+
+    async def update(
+        self, changes: Changes, *, context: Context | None = None, **options: Unpack[UpdateOptions]
+    ) -> None:
+        """Change some fields, all or none of them, and keep the others.
+
+        For example `{"name": "Alice", "admin": True, "visits": Increment(1), "tags":
+        Members(add=["new"]), "address": {"city": "Oslo"}, "phone": None}`. None removes a field.
+        Removals take away what `context` has seen, or what a read sees now.
+        """
+        operation = map_operation(changes)
+        if context is None and removes_any(changes):
+            seen = await self._read_before_removal(options)
+            operation, context = map_operation(changes, may_remove=seen.exists), seen.context
+        await self._apply(operation, context, options)

@@ -1,0 +1,145 @@
+"""Changes of data types as the JSON of Riak's API, and its values as Python's. Pure."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from dynamo.client.answers import Json, JsonObject
+from dynamo.errors import BadRequest
+
+_FIELD_TYPES = ("counter", "flag", "map", "register", "set")
+
+
+@dataclass(frozen=True, slots=True)
+class Increment:
+    """Adds to a counter in a map; a negative number subtracts."""
+
+    by: int = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Members:
+    """Adds members to a set in a map, and removes others."""
+
+    add: Collection[str] = ()
+    remove: Collection[str] = ()
+
+
+Changes = Mapping[str, "str | bool | Increment | Members | Changes | None"]
+"""By field of a map: text for a register, True or False for a flag, `Increment` for a counter,
+`Members` for a set, more changes for a nested map, or None to remove the field."""
+
+
+def counter_operation(by: int) -> int:
+    """The JSON that increments a counter.
+
+    Raises:
+        BadRequest: `by` is no whole number.
+    """
+    if type(by) is not int:  # not isinstance: a bool is an int
+        raise BadRequest(f"a counter changes by a whole number, not by {by!r:.80}")
+    return by
+
+
+def set_operation(members: Members, *, may_remove: bool = True) -> JsonObject:
+    """The JSON that changes a set; empty if it changes nothing.
+
+    Raises:
+        BadRequest: a member is no text.
+    """
+    lists = {"add_all": members.add, "remove_all": members.remove if may_remove else ()}
+    return {name: _texts(given) for name, given in lists.items() if given}
+
+
+def map_operation(changes: Changes, *, may_remove: bool = True) -> JsonObject:
+    """The JSON that changes a map; empty if it changes nothing.
+
+    Args:
+        changes: by field.
+        may_remove: False leaves out all removals, for a key that has nothing to remove.
+
+    Raises:
+        BadRequest: a change is of no known kind.
+    """
+    updated: JsonObject = {}
+    removed: list[Json] = []
+    for name, change in changes.items():
+        match change:
+            case None:
+                removed += [f"{name}_{kind}" for kind in _FIELD_TYPES if may_remove]
+            case bool():
+                updated[f"{name}_flag"] = "enable" if change else "disable"
+            case str():
+                updated[f"{name}_register"] = change
+            case Increment(by):
+                updated[f"{name}_counter"] = counter_operation(by)
+            case Members():
+                updated[f"{name}_set"] = set_operation(change, may_remove=may_remove)
+            case Mapping():
+                updated[f"{name}_map"] = map_operation(change, may_remove=may_remove)
+            case _:
+                raise BadRequest(
+                    f"the field {name!r} cannot take {change!r:.80}: give text, True or False,"
+                    " Increment(1), Members(add=[...]), a dict of changes, or None"
+                )
+    updated = {field: change for field, change in updated.items() if change != {}}
+    both: JsonObject = {"update": updated, "remove": removed}
+    return {name: part for name, part in both.items() if part}
+
+
+def removes_any(changes: Changes) -> bool:
+    """Whether the changes remove a field or a member, or disable a flag."""
+    return any(
+        change is None
+        or change is False
+        or (isinstance(change, Members) and bool(change.remove))
+        or (isinstance(change, Mapping) and removes_any(change))
+        for change in changes.values()
+    )
+
+
+def read_members(value: Json) -> frozenset[str]:
+    """The value of a set.
+
+    Raises:
+        TypeError: it is none.
+    """
+    if not isinstance(value, list):
+        raise TypeError("a set is no list")
+    return frozenset(map(str, value))
+
+
+def read_number(value: Json) -> int:
+    """The value of a counter or HyperLogLog.
+
+    Raises:
+        TypeError: it is none.
+    """
+    if type(value) is not int:
+        raise TypeError("a count is no whole number")
+    return value
+
+
+def read_fields(value: Json) -> dict[str, Any]:
+    """The value of a map. Fields of different types that share a name keep their suffix.
+
+    Raises:
+        TypeError: it is none.
+    """
+    if not isinstance(value, dict):
+        raise TypeError("a map is no object")
+    uses = Counter(field.rpartition("_")[0] for field in value)
+    fields: dict[str, Any] = {}
+    for field, held in value.items():
+        name, _, kind = field.rpartition("_")
+        read = {"set": read_members, "map": read_fields}.get(kind)
+        is_distinct = uses[name] == 1 and name not in value
+        fields[name if is_distinct else field] = held if read is None else read(held)
+    return fields
+
+
+def _texts(members: Collection[str]) -> list[Json]:
+    if isinstance(members, str) or not all(isinstance(member, str) for member in members):
+        raise BadRequest(f"members of a set must be several texts, got {members!r:.80}")
+    return list(members)

@@ -1,0 +1,207 @@
+"""`dynamo counter`, `set`, `hll` and `map`: read and update data types."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import click
+
+from dynamo.client.answers import Json
+from dynamo.client.datatypes.keys import Fetched
+from dynamo.client.datatypes.operations import Increment, Members
+from dynamo.client.paths import Quorum
+from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.commands import key_options as options
+from dynamo.commands.ask import Target, expiry_text, one_line, warn_of_stand_ins, write_options
+from dynamo.commands.key_options import Command, examples
+from dynamo.commands.printing import Exit, print_json
+
+_members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
+_amount = click.argument("amount", type=click.IntRange(min=0), default=1)
+
+
+def _updates(command: Command) -> Command:
+    return options.target(options.ttl(options.w(command)))
+
+
+@contextmanager
+def _bucket(target: Target) -> Iterator[SyncBucketClient]:
+    with SyncClient(target.urls, timeout_s=target.timeout_s, direct=False) as client:
+        yield client.bucket(target.bucket, bucket_type=target.bucket_type)
+
+
+def _group(kind: str, summary: str, *uses: str) -> click.Group:
+    """The commands for one data type, with `get`. `kind` also names the client's method."""
+    create = f'dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\''
+    group = click.Group(
+        kind,
+        help=f"{summary}\n\nThe bucket's type needs this datatype. `dynamo delete` deletes a key.",
+        epilog=examples(create, f"dynamo bucket-type activate {kind}s", *uses),
+    )
+
+    @group.command()
+    @options.target
+    @options.r
+    @options.as_json
+    def get(target: Target, r: Quorum | None, as_json: bool) -> None:
+        """Print the value. The exit status is 4 if the key does not exist."""
+        with _bucket(target) as bucket:
+            _print(getattr(bucket, kind)(target.key).get(r=r), as_json=as_json)
+
+    return group
+
+
+def _print(fetched: Fetched[object], *, as_json: bool) -> None:
+    value = _as_json(fetched.value)
+    if as_json:
+        facts: dict[str, Json] = {"exists": fetched.exists, "ttl_s": fetched.ttl_s}
+        print_json({"value": value, **facts, "reached_primary": fetched.reached_primary})
+    elif not fetched.exists:
+        click.echo("not found", err=True)
+    elif isinstance(value, list):
+        for member in value:
+            click.echo(one_line(str(member)))
+    else:
+        print_json(value)
+    if fetched.ttl_s is not None and not as_json:
+        click.echo(expiry_text(fetched.ttl_s), err=True)
+    if not fetched.reached_primary:
+        warn_of_stand_ins(has_value=fetched.exists)
+    if not fetched.exists:
+        raise SystemExit(Exit.NOT_FOUND)
+
+
+def _as_json(value: Any) -> Json:  # noqa: ANN401  the value of any data type
+    if isinstance(value, dict):
+        return {name: _as_json(held) for name, held in value.items()}
+    return sorted(value) if isinstance(value, frozenset) else value
+
+
+# -- counters ------------------------------------------------------------------------------------
+
+counter = _group(
+    "counter",
+    "Read and change a counter.",
+    "dynamo counter increment --type counters visits home",
+    "dynamo counter get --type counters visits home",
+)
+
+
+@counter.command()
+@_updates
+@_amount
+def increment(target: Target, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
+    """Add AMOUNT, 1 by default, and print the sum."""
+    with _bucket(target) as bucket:
+        click.echo(bucket.counter(target.key).increment(amount, **write_options(w, ttl_s)))
+
+
+@counter.command()
+@_updates
+@_amount
+def decrement(target: Target, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
+    """Subtract AMOUNT, 1 by default, and print the rest."""
+    with _bucket(target) as bucket:
+        click.echo(bucket.counter(target.key).increment(-amount, **write_options(w, ttl_s)))
+
+
+# -- sets and HyperLogLogs -----------------------------------------------------------------------
+
+set_ = _group(
+    "set",
+    "Read and change a set, or a grow-only set (gset).",
+    "dynamo set add --type sets carts alice milk bread",
+    "dynamo set get --type sets carts alice",
+)
+
+
+@set_.command()
+@_updates
+@_members
+def add(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+    """Add members."""
+    with _bucket(target) as bucket:
+        bucket.set(target.key).add(*members, **write_options(w, ttl_s))
+
+
+@set_.command()
+@_updates
+@_members
+def remove(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+    """Remove members. One that is missing is no error."""
+    with _bucket(target) as bucket:
+        bucket.set(target.key).remove(*members, **write_options(w, ttl_s))
+
+
+hll = _group(
+    "hll",
+    "Estimate a number of different members (HyperLogLog).",
+    "dynamo hll add --type hlls visitors home alice bob",
+    "dynamo hll get --type hlls visitors home",
+)
+
+
+@hll.command(name="add")
+@_updates
+@_members
+def count(target: Target, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
+    """Count members; each only once."""
+    with _bucket(target) as bucket:
+        bucket.hll(target.key).add(*members, **write_options(w, ttl_s))
+
+
+# -- maps ----------------------------------------------------------------------------------------
+
+map_ = _group(
+    "map",
+    "Read and change a map of registers, flags, counters and sets.",
+    "dynamo map update --type maps users alice --assign address.city Oslo --increment visits 1",
+    "dynamo map get --type maps users alice",
+)
+
+
+@map_.command()
+@_updates
+@click.option("--assign", nargs=2, multiple=True, metavar="FIELD TEXT", help="Set a register.")
+@click.option("--enable", multiple=True, metavar="FIELD", help="Set a flag to true.")
+@click.option("--disable", multiple=True, metavar="FIELD", help="Set a flag to false.")
+@click.option(
+    "--increment", type=(str, int), multiple=True, metavar="FIELD N", help="Add to a counter."
+)
+@click.option("--add", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Add to a set.")
+@click.option("--remove", nargs=2, multiple=True, metavar="FIELD MEMBER", help="Remove from a set.")
+@click.option("--delete", multiple=True, metavar="FIELD", help="Remove a field.")
+def update(target: Target, ttl_s: float | None, w: Quorum | None, **given: Sequence[Any]) -> None:
+    """Change fields, all or none of them.
+
+    Each option may be repeated. A FIELD such as `address.city` is a field of a nested map.
+    """
+    changes = _nested(_changes(given))
+    if not changes:
+        raise click.UsageError("give at least one change, such as --assign FIELD TEXT")
+    with _bucket(target) as bucket:
+        bucket.map(target.key).update(changes, **write_options(w, ttl_s))
+
+
+def _changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]]:
+    yield from given["assign"]
+    for option, change in (("enable", True), ("disable", False), ("delete", None)):
+        yield from ((field, change) for field in given[option])
+    yield from ((field, Increment(by)) for field, by in given["increment"])
+    for field in dict([*given["add"], *given["remove"]]):
+        added = [member for name, member in given["add"] if name == field]
+        removed = [member for name, member in given["remove"] if name == field]
+        yield field, Members(add=added, remove=removed)
+
+
+def _nested(changes: Iterator[tuple[str, object]]) -> dict[str, Any]:
+    root: dict[str, Any] = {}
+    for field, change in changes:
+        *outer, name = field.split(".")
+        inside: object = root
+        for step in outer:
+            inside = inside.setdefault(step, {}) if isinstance(inside, dict) else None
+        if not isinstance(inside, dict) or name in inside:
+            raise click.UsageError(f"the field {field!r} is changed twice; use two commands")
+        inside[name] = change
+    return root

@@ -1,0 +1,96 @@
+"""What the client sends for data types, and what it makes of the answers."""
+
+import json
+
+import pytest
+
+from dynamo import Client, Increment, Members
+from dynamo.client.datatypes.operations import map_operation, read_fields
+from dynamo.client.errors import BadAnswer, Refused, Unsupported
+from dynamo.errors import BadRequest, DynamoError, QuorumError
+from tests.unit.client.scripted import CONTEXT, STORED, hangs_up, node, says
+
+
+def holds(kind, value, **more):
+    return says(200, json.dumps({"type": kind, "value": value, **more}).encode())
+
+
+def lacks(kind, **headers):
+    return says(404, b'{"type":"%b","error":"notfound"}' % kind.encode(), **headers)
+
+
+def typed(client):
+    return client.bucket("b", bucket_type="t")
+
+
+@pytest.mark.parametrize("unknown", [hangs_up, says(503, b"request timed out")])
+async def test_an_increment_of_unknown_outcome_is_not_sent_again(unknown):
+    async with node(unknown) as one, node(holds("counter", 1)) as two:
+        async with Client([one.url, two.url], direct=False) as client:
+            with pytest.raises(DynamoError) as failed:
+                await typed(client).counter("k").increment()
+        assert (failed.value.definite, len(one.requests), two.requests) == (False, 1, [])
+
+
+async def test_an_increment_that_had_no_effect_goes_to_the_next_endpoint():
+    async with node(says(503, X_Dynamo_Definite="true")) as one, node(holds("counter", 7)) as two:
+        async with Client([one.url, two.url], direct=False) as client:
+            assert await typed(client).counter("k").increment(-2) == 7
+        assert one.bodies == two.bodies == [b"-2"]
+
+
+async def test_a_removal_carries_the_given_context_or_that_of_a_read():
+    async with node(STORED, holds("set", ["a"], context="AwQ="), STORED) as one:
+        async with Client([one.url]) as client:
+            await typed(client).set("k").remove("a", context=CONTEXT)
+            await typed(client).set("k").remove("a")
+        sent = [json.loads(body) for body in one.bodies if body]
+        assert sent == [{"remove_all": ["a"], "context": seen} for seen in ("AQI=", "AwQ=")]
+
+
+async def test_nothing_is_removed_from_a_missing_key_unless_it_only_seems_missing():
+    script = lacks("set"), lacks("map"), STORED, lacks("set", X_Dynamo_Primaries="0")
+    async with node(*script) as one, Client([one.url]) as client:
+        await typed(client).set("k").remove("a")
+        await typed(client).map("k").update({"a": None, "b": {"c": None}, "d": "text"})
+        with pytest.raises(QuorumError):
+            await typed(client).set("k").remove("a")
+    assert [json.loads(body) for body in one.bodies if body] == [{"update": {"d_register": "text"}}]
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"),
+    [
+        (says(404, b"Unknown bucket type: t"), Refused),
+        (says(404, Content_Type="text/html"), Unsupported),
+        (says(403, b"Bucket datatype 'undefined' is not a supported type."), BadRequest),
+        (holds("set", []), BadRequest),
+        (lacks("set"), BadRequest),
+        (holds("counter", "1"), BadAnswer),
+        (says(200, b"[]"), BadAnswer),
+    ],
+)
+async def test_no_other_answer_is_taken_for_a_counter_of_zero(answer, error):
+    async with node(lacks("counter"), answer) as one, Client([one.url]) as client:
+        missing = await typed(client).counter("k").get()
+        with pytest.raises(error):
+            await typed(client).counter("k").get()
+    assert (missing.value, missing.exists) == (0, False)
+
+
+@pytest.mark.parametrize(
+    "change", [1, ["a"], b"a", Increment(1.5), Members(add="word"), Members(remove=[1])]
+)
+def test_a_change_of_a_field_that_could_be_misunderstood_is_refused(change):
+    with pytest.raises(BadRequest):
+        map_operation({"outer": {"field": change}})
+
+
+def test_no_field_of_a_map_hides_another():
+    fields = {"a_counter": 1, "a_set": ["x"], "a_set_flag": True, "b_map": {"c_d_register": "e"}}
+    assert read_fields(fields) == {
+        "a_counter": 1,
+        "a_set": {"x"},
+        "a_set_flag": True,
+        "b": {"c_d": "e"},
+    }

@@ -1,0 +1,53 @@
+"""`dynamo counter`, `set`, `hll` and `map`."""
+
+import json
+
+import pytest
+
+from dynamo.commands.printing import Exit
+from tests.unit.commands.running import run
+
+PATH = "/types/t/buckets/b/datatypes/k"
+KEY = ("--type", "t", "b", "k")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "printed"),
+    [("counter", -3, "-3\n"), ("hll", 2, "2\n"), ("set", ["b", "a\n"], '"a\\n"\nb\n')],
+)
+async def test_a_value_is_printed_for_scripts(node, kind, value, printed):
+    node.reports(PATH, {"type": kind, "value": value})
+    assert (await run(node, kind, "get", *KEY)).stdout == printed
+
+
+async def test_a_missing_key_has_a_status_of_its_own(node):
+    node.says(f"GET {PATH}", status=404, body=b'{"type":"counter","error":"notfound"}')
+    done = await run(node, "counter", "get", *KEY)
+    assert (done.exit_code, done.stdout) == (Exit.NOT_FOUND, "")
+
+
+async def test_an_increment_of_unknown_outcome_says_so(node):
+    node.says(f"POST {PATH}", status=503, body=b"request timed out")
+    done = await run(node, "counter", "decrement", *KEY, "2")
+    assert (done.exit_code, [asked[3] for asked in node.asked]) == (1, [b"-2"])
+    assert "twice" in done.stderr
+
+
+async def test_all_changes_of_a_map_are_one_request(node):
+    node.reports(PATH, {"type": "map", "value": {}, "context": "AQI="})
+    node.says(f"POST {PATH}", status=204)
+    changes = "--assign a.b x --enable a.c --increment n -1 --add s y --remove s z --add s w"
+    assert (await run(node, "map", "update", *KEY, *changes.split())).exit_code == 0
+    assert json.loads(node.asked[-1][3]) == {
+        "update": {
+            "a_map": {"update": {"b_register": "x", "c_flag": "enable"}},
+            "n_counter": -1,
+            "s_set": {"add_all": ["y", "w"], "remove_all": ["z"]},
+        },
+        "context": "AQI=",
+    }
+
+
+@pytest.mark.parametrize("changes", ["", "--enable a --delete a", "--assign a x --enable a.b.c"])
+async def test_no_change_of_a_map_is_dropped(node, changes):
+    assert (await run(node, "map", "update", *KEY, *changes.split())).exit_code == 2
