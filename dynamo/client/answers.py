@@ -48,12 +48,17 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     definite = read or answer.headers.get("x-dynamo-definite", "").lower() == "true"
     acks_text = answer.headers.get("x-dynamo-acks", "")
     acks = int(acks_text) if _ACKS.fullmatch(acks_text) else None
-    reason = text.partition("\n")[0]  # the second line repeats the headers in words
+    reason, *more = text.split("\n")
     if unsatisfied := _UNSATISFIED.fullmatch(reason):
         what, got, needed = unsatisfied.groups()
-        return QuorumError(
+        error = QuorumError(
             what, needed=int(needed), got=int(got), definite=definite, acks=acks or 0
         )
+        # The line "stored by ..." only repeats the headers in words.
+        error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
+        if error.reason:
+            error.add_note(error.reason)
+        return error
     if answer.status == 503 and reason == _TIMED_OUT:
         return DeadlineExceeded(acks=acks or 0, definite=definite)
     return Unavailable(answer.status, text, acks=acks, definite=definite)

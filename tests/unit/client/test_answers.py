@@ -159,3 +159,9 @@ def test_a_number_of_acks_that_is_too_long_is_unknown():
 def test_json_that_is_nested_too_deeply_is_a_bad_answer():
     with pytest.raises(BadAnswer):
         json_object(answer(200, b"[" * 10**6))
+
+
+def test_the_reason_for_a_missed_quorum_is_kept():
+    body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
+    error = failure(answer(503, body), read=False)
+    assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])
