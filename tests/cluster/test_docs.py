@@ -13,7 +13,9 @@ cluster's data in `dynamo-data`, as after `dynamo up`.
 import asyncio
 import os
 import re
+import signal
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,6 +27,8 @@ from tests.cluster.harness import free_base_port
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 PAGES = [README, *sorted((ROOT / "docs").glob("*.md"))]
+
+_TIERS = {"README.md": pytest.mark.quick, "commands.md": pytest.mark.thorough}
 
 pytestmark = pytest.mark.cluster
 
@@ -101,9 +105,14 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
             "PYTHONPATH": str(ROOT),
             "DYNAMO_NODES": f"http://127.0.0.1:{base_port}",
         },
+        start_new_session=True,
     )
-    async with asyncio.timeout(60):
-        printed, errors = await process.communicate()
+    try:
+        async with asyncio.timeout(60):
+            printed, errors = await process.communicate()
+    finally:
+        with suppress(ProcessLookupError):  # what a failed block has left in the background
+            os.killpg(process.pid, signal.SIGKILL)
     said = f"{trial.commands}\n{printed.decode()}{errors.decode()}"
     assert process.returncode == trial.status, said
     return printed.decode()
@@ -112,13 +121,14 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
 @pytest.mark.parametrize(
     "page",
     [
-        pytest.param(page, id=page.name, marks=[pytest.mark.quick] if page == README else [])
+        pytest.param(page, id=page.name, marks=_TIERS.get(page.name, ()))
         for page in PAGES
         if _trials(page)
     ],
 )
 async def test_commands_print_what_the_page_shows(page: Path, tmp_path: Path) -> None:
-    base_port = free_base_port(3)
+    base_port = free_base_port(7)  # the recipes listen on ports above those of the nodes
+    (tmp_path / "docs").symlink_to(ROOT / "docs")
     async with LocalCluster(tmp_path / "dynamo-data", nodes=3, base_port=base_port):
         for trial in _trials(page):
             printed = await _run(trial, tmp_path, base_port)
