@@ -274,6 +274,7 @@ class LabClient:
         filler_bytes: int = 0,
         if_none_match: bool = False,
         returning: bool = False,
+        ttl_s: float | None = None,
         intended_s: float | None = None,
         note: str = "",
         on_receipt: OnReceipt | None = None,
@@ -283,8 +284,8 @@ class LabClient:
         `based_on` is the reply whose context is sent along; without one, or if it has no context,
         the write is blind. `payload` is what the value is about, `filler_bytes` how much longer it
         is than its name. With `if_none_match` the write fails if the key has a value. `returning`
-        asks to be shown what is there after it, with a context for the next write. The rest is as
-        for `get`.
+        asks to be shown what is there after it, with a context for the next write. With `ttl_s`
+        the value expires. The rest is as for `get`.
         """
         written = Named(
             key=key,
@@ -319,6 +320,7 @@ class LabClient:
                 w=mode.w,
                 dw=mode.w,
                 sloppy_quorum=mode.sloppy,
+                ttl_s=ttl_s,
             )
             return await self._shown(asked, shows)
         stores = door.put(
@@ -329,6 +331,7 @@ class LabClient:
             w=mode.w,
             dw=mode.w,
             sloppy_quorum=mode.sloppy,
+            ttl_s=ttl_s,
         )
         return await self._done(asked, stores)
 

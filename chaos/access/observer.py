@@ -191,7 +191,7 @@ class Observer:
             values=tuple(
                 HeldValue(
                     text=_text(str(value["body_base64"])),
-                    deleted=value["deleted"] is True,
+                    deleted=value["deleted"] is True or value.get("expires_in_ms") == 0,
                     modified_at_ms=cast("int", value["modified_at_ms"]),
                 )
                 for value in values

@@ -8,6 +8,7 @@ from chaos.experiments.baseline import Baseline
 from chaos.experiments.cart import CartSplit
 from chaos.experiments.deletes import Deletes
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.expiry import Expiry
 from chaos.experiments.flapping import Flapping
 from chaos.experiments.frozen_node import FrozenNode
 from chaos.experiments.growth_in_split import GrowthInSplit
@@ -63,6 +64,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     ReadRepair(),
     GrowthInSplit(),
     ReplacedNode(),
+    Expiry(),
     Matrix(),
 )
 

@@ -176,7 +176,7 @@ class Admin:
 
     def held(self, key: Key) -> Held:
         """This node's own copy of a key, and its hints for it."""
-        return held_of(*self._node.stores.of(encode_key(key)))
+        return held_of(*self._node.stores.of(encode_key(key)), self._node.cluster_ms())
 
     async def copies(self, key: Key) -> KeyCopies:
         """All copies of a key. Unlike a read, this repairs nothing."""

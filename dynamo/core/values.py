@@ -45,6 +45,10 @@ class Value:
         """Whether this is no tombstone and has not expired at this cluster time."""
         return not self.deleted and (self.expires_at_ms is None or now_ms < self.expires_at_ms)
 
+    def left_ms(self, now_ms: int) -> int | None:
+        """The time until it expires; 0 once it has, None if it never does."""
+        return None if self.expires_at_ms is None else max(self.expires_at_ms - now_ms, 0)
+
     def has_expired(self, now_ms: int) -> bool:
         """Whether this is neither a tombstone nor alive."""
         return not self.deleted and not self.is_alive(now_ms)

@@ -6,7 +6,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from dynamo.core.codec import decode_siblings, decode_value, encode_context
+from dynamo.core.codec import decode_siblings, encode_context
+from dynamo.core.expiry import values_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.fields import Amount, Digest, KeyName, Whole
 
@@ -101,6 +102,7 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
         dot: the write that made it: actor and counter.
         deleted: a tombstone.
         modified_at_ms: the wall clock of its coordinator.
+        expires_in_ms: 0 if it has expired; null if it never does.
     """
 
     dot: str
@@ -108,6 +110,7 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
     content_type: str
     body: bytes
     modified_at_ms: int
+    expires_in_ms: Whole | None = None
 
 
 class _Copy(Struct, frozen=True, kw_only=True):
@@ -134,13 +137,13 @@ class Held(_Copy, frozen=True, kw_only=True):
     hints: Sequence[HeldHint]
 
 
-def held_of(own: bytes | None, hints: Mapping[NodeId, bytes]) -> Held:
-    """The report of the stored states of a key."""
-    kept = [HeldHint(target=target, **_copy(state)) for target, state in hints.items()]
-    return Held(hints=kept) if own is None else Held(hints=kept, **_copy(own))
+def held_of(own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int) -> Held:
+    """The report of the stored states of a key at a cluster time."""
+    kept = [HeldHint(target=target, **_copy(state, now_ms)) for target, state in hints.items()]
+    return Held(hints=kept) if own is None else Held(hints=kept, **_copy(own, now_ms))
 
 
-def _copy(encoded: bytes) -> dict[str, Any]:
+def _copy(encoded: bytes, now_ms: int) -> dict[str, Any]:
     state = decode_siblings(encoded)
     return {
         "held": True,
@@ -153,8 +156,8 @@ def _copy(encoded: bytes) -> dict[str, Any]:
                 content_type=value.content_type,
                 body=value.body,
                 modified_at_ms=value.modified_at_ms,
+                expires_in_ms=value.left_ms(now_ms),
             )
-            for dot, data in state.dots()
-            for value in [decode_value(data)]
+            for dot, value in values_of(state)
         ],
     }

@@ -1,0 +1,76 @@
+"""E31: values expire while one clock is wrong and a node is away for longer than their TTL."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.experiments.experiment import Experiment
+from chaos.model.faults import Killed, Scheduled
+from chaos.model.findings import Findings
+from chaos.model.modes import Mode
+from chaos.model.recording import Outcome, Trial
+from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.workloads.expiring import EARLY, LATE, SLACK_S, TTL_S, WRITTEN, Expiring
+
+WRONG, AWAY = NODES[0], NODES[-1]
+OFF_S: Final = 3600.0
+
+ON_TIME: Final = "a value lives as long as its TTL says, through every node"
+
+
+def on_time(trials: Sequence[Trial]) -> Findings:
+    """Whether reads before the expiry showed a value, and reads after it none."""
+    [trial] = trials
+    answered = [op for op in trial.operations if op.outcome is Outcome.OK]
+    alive_s = {op.place: op.invoked_s + TTL_S - SLACK_S for op in answered if op.note == WRITTEN}
+    early = [op for op in answered if op.note == EARLY and op.returned_s < alive_s[op.place]]
+    late = [op for op in answered if op.note == LATE]
+    wrong = [op for op in early if not op.shown] + [op for op in late if op.shown]
+    at_wrong = sum(op.node == WRONG for op in early + late)
+    said = (
+        f"{counted(len(early), 'read')} came before an expiry and {len(late)} after one,"
+        f" {at_wrong} of them through {WRONG}"
+    )
+    rule = ruled(
+        ON_TIME,
+        trial,
+        kept=said,
+        broken="reads were wrong about an expiry",
+        breaches=[Breach(f"{told(op)} {op.note}", (op.index,)) for op in wrong],
+        unknown=[] if early and late and at_wrong else [f"too few reads: {said}"],
+    )
+    return Findings(observed=f"{said}; {len(wrong)} were wrong.", rules=(rule,))
+
+
+class Expiry(Experiment):
+    """The node that was away holds the lasting values that the expired ones replaced."""
+
+    id = "E31"
+    name = "expiry"
+    title = "Values expire while a clock is wrong and a node is away"
+    hypothesis = (
+        "An expired value is a tombstone, so a node that missed it brings nothing older back."
+        " A majority of the clocks gives the time, so one wrong clock changes no TTL."
+    )
+    faults = (
+        f"{WRONG} has a clock that is {OFF_S:g} s fast. {AWAY} is killed, and stays away for three"
+        f" times the TTL of {TTL_S:g} s."
+    )
+    must_hold = (
+        "A value is shown until it expires, and not afterwards. What it replaced is never shown"
+        " again, and no replica holds it in the end."
+    )
+    predicted = "No figures: it is a matter of right or wrong."
+    expect = (on_time,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        return (
+            TrialPlan(
+                name="away",
+                title=f"{WRONG} is an hour fast, {AWAY} is away",
+                own={WRONG: {"clock_offset_s": OFF_S}},
+                load=in_each([Mode(r=2, w=2, sloppy=False)], Expiring, 20, keys=140),
+                faults=[Scheduled(fault=Killed(nodes=(AWAY,)), lasts_s=3 * TTL_S)],
+                after_s=2 * TTL_S,
+            ),
+        )
