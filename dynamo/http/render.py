@@ -133,11 +133,6 @@ def ttl_line(left_ms: int | None) -> str:
     return "" if left_ms is None else f"X-Dynamo-TTL: {left_ms / 1000:.3f}\r\n"
 
 
-def expiry_line(value: Value, now_ms: int) -> str:
-    """The same for a value that is alive at this cluster time."""
-    return "" if value.expires_at_ms is None else ttl_line(value.expires_at_ms - now_ms)
-
-
 def index_lines(value: Value) -> str:
     """The index header lines of a single value: one for each field."""
     if not value.indexes:
@@ -163,7 +158,7 @@ def siblings_multipart(
     pieces: list[bytes] = []
     for dot, value in siblings:
         head = (
-            f"\r\n--{boundary}\r\n{value_lines(value, target)}{expiry_line(value, now_ms)}"
+            f"\r\n--{boundary}\r\n{value_lines(value, target)}{ttl_line(value.left_ms(now_ms))}"
             f"Etag: {vtag(dot)}\r\nLast-Modified: {http_date(value.modified_at_ms)}\r\n"
             + "".join([f"x-riak-index-{field}: {term}\r\n" for field, term in value.indexes])
             + "\r\n"

@@ -454,6 +454,7 @@ class Assembly(ABC):
             recorder,
             self._loop.time,
             self.wall_ms,
+            self.cluster_ms,
             is_serving=lambda: self.serving,
         )
         return Reports(

@@ -266,3 +266,20 @@ async def test_a_set_is_shown_as_one_value_also_beside_a_delete_and_can_be_delet
     await tab.click("Delete the key…")
     await tab.confirm("Delete")
     await tab.shows("is deleted", "h1")
+
+
+async def test_the_time_left_is_shown_and_an_edit_keeps_it(tab, carts):
+    await carts.put("timed", b"one", content_type="text/plain", ttl_s=60)
+    await carts.touch("timed", ttl_s=7000)
+    await tab.open("keys/shop/carts/timed")
+    await tab.shows("has one value", "h1")
+    await tab.shows("Expires in 1.9 h", "article.value")
+    await tab.page.get_by_text("Change or delete it").click()
+    await tab.page.get_by_label("New value").fill("two")
+    await tab.click("Store in place of the old value…")
+    await tab.confirm("Store")
+    await tab.shows("two", "article.value")
+    assert 6900 < (await carts.get("timed")).ttl_s <= 7001
+    await carts.put("gone", b"one", ttl_s=0.001)
+    await tab.open("keys/shop/carts/gone")
+    await tab.shows("has expired", "h1")

@@ -14,11 +14,13 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.core.datatypes.versions import to_version
+from dynamo.core.expiry import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
 from dynamo.core.reports.fields import Whole
 from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.values import TOUCH_TYPE, Value
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024
 """The siblings of one copy share this equally."""
@@ -32,6 +34,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
 
     Attributes:
         deleted: a tombstone.
+        expires_in_ms: 0 if it has expired; null if it never does.
         size_bytes: of the whole body.
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
@@ -40,6 +43,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
 
     deleted: bool
     modified_at_ms: int
+    expires_in_ms: Whole | None = None
     size_bytes: Whole
     is_whole: bool
     body: bytes
@@ -78,11 +82,12 @@ class Excerpt(Struct, frozen=True):
         )
 
     def siblings(self) -> dict[Dot, Sibling]:
-        """The values by their dots."""
+        """The values and tombstones by their dots, without touches."""
         return {
             Dot(Actor(entry.actor), entry.counter - age): sibling
             for entry in self.entries
             for age, sibling in enumerate(entry.newest_first)
+            if not (sibling.deleted and sibling.content_type == TOUCH_TYPE)
         }
 
 
@@ -127,24 +132,25 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     context: bytes | None
 
 
-def excerpt_of(encoded: bytes, hint_for: NodeId | None = None) -> Excerpt:
-    """The excerpt of a stored state.
+def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> Excerpt:
+    """The excerpt of a stored state at a cluster time.
 
     Raises:
         CodecError: it is malformed.
     """
     state = decode_siblings(encoded)
     bytes_max = EXCERPT_BYTES_MAX // max(len(state), 1)
-    entries = [
-        _Entry(actor, counter, [_sibling(value, bytes_max) for value in values])
-        for actor, (counter, values) in state.entries.items()
-    ]
+    touched = dict(values_of(state))
+    siblings: dict[Actor, list[Sibling]] = {actor: [] for actor in state.entries}
+    for dot, data in state.dots():
+        value = touched.get(dot) or decode_value(data)
+        siblings[dot.actor].append(_sibling(value, len(data), bytes_max, now_ms))
+    entries = [_Entry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
     return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
-def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
-    value = decode_value(encoded)
-    size_bytes, datatype = len(encoded), ""
+def _sibling(value: Value, size_bytes: int, bytes_max: int, now_ms: int) -> Sibling:
+    datatype = ""
     if value.datatype_state and (content := to_version(value).content) is not None:
         value = rendered(value, content)
         size_bytes, datatype = len(value.body), content.kind.value
@@ -154,6 +160,7 @@ def _sibling(encoded: bytes, bytes_max: int) -> Sibling:
     return Sibling(
         deleted=value.deleted,
         modified_at_ms=value.modified_at_ms,
+        expires_in_ms=None if value.deleted else value.left_ms(now_ms),
         size_bytes=len(value.body),
         is_whole=is_whole,
         body=value.body if is_whole else value.body[: min(bytes_max, _BEGINNING_BYTES)],
@@ -177,8 +184,11 @@ def copies_of(
     """Merge what the nodes hold (None: no answer), and compare each copy with the merge."""
     excerpts = {(node, one.hint_for): one for node, some in held.items() for one in some or ()}
     merged = reduce(Siblings.merge, (one.state() for one in excerpts.values()), EMPTY)
-    known = {dot: value for one in excerpts.values() for dot, value in one.siblings().items()}
-    dots = sorted(((known[dot].modified_at_ms, dot) for dot, _ in merged.dots()), reverse=True)
+    # A copy that lacks nothing comes last, since it knows all touches.
+    ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
+    known = {dot: value for one in ordered for dot, value in one.siblings().items()}
+    live = [dot for dot, _ in merged.dots() if dot in known]
+    dots = sorted(((known[dot].modified_at_ms, dot) for dot in live), reverse=True)
     rank = {node: place for place, node in enumerate(route.preference.primaries)}
     places: list[tuple[NodeId, NodeId | None]] = [*((node, None) for node in rank), *route.slots]
 

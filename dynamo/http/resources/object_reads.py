@@ -20,7 +20,7 @@ from dynamo.http.negotiation import (
 )
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
-from dynamo.http.render import DRAWN_BITS, drawn, expiry_line, vtag
+from dynamo.http.render import DRAWN_BITS, drawn, ttl_line, vtag
 from dynamo.http.reply import (
     NO_PATH,
     NOT_ACCEPTABLE,
@@ -93,7 +93,7 @@ class ObjectReads:
         if form is None or not charset_admitted(charset, value.content_type):
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (
-            refusal := self._unmet_read(request, view, vary + expiry_line(value, view.now_ms))
+            refusal := self._unmet_read(request, view, vary + ttl_line(value.left_ms(view.now_ms)))
         ):
             return refusal
         part = byte_range(wanted_range(headers, current_of(view).tag), len(value.body))

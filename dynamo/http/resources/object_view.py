@@ -9,12 +9,12 @@ from dynamo.core.datatypes.as_objects import rendered
 from dynamo.http.negotiation import Current
 from dynamo.http.paths import Target
 from dynamo.http.render import (
-    expiry_line,
     http_date,
     index_lines,
     siblings_multipart,
     siblings_tag,
     siblings_text,
+    ttl_line,
     value_lines,
     vtag,
 )
@@ -90,5 +90,5 @@ def lone_lines(view: ObjectView, target: Target) -> str:
     if value.content_type not in _INERT_TYPES:
         version += _SANDBOX
     if view.now_ms:
-        version += expiry_line(value, view.now_ms)
+        version += ttl_line(value.left_ms(view.now_ms))
     return value_lines(value, target) + version + index_lines(value)

@@ -26,6 +26,7 @@ class OwnReports:
         recorder: Recorder,
         clock_s: Callable[[], float],
         wall_ms: Callable[[], int],
+        cluster_ms: Callable[[], int],
         *,
         is_serving: Callable[[], bool],
     ) -> None:
@@ -36,6 +37,7 @@ class OwnReports:
         self._recorder = recorder
         self._clock_s = clock_s
         self._wall_ms = wall_ms
+        self._cluster_ms = cluster_ms
         self._is_serving = is_serving
 
     def vitals(self) -> Vitals:
@@ -115,4 +117,4 @@ class OwnReports:
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.of(key)
         states = [(None, own), *hints.items()]
-        return [excerpt_of(state, target) for target, state in states if state]
+        return [excerpt_of(state, self._cluster_ms(), target) for target, state in states if state]

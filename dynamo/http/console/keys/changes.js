@@ -2,7 +2,7 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
-import { listed, many } from "../lib/format.js";
+import { duration, listed, many } from "../lib/format.js";
 import { asHeader, encode, label, objectPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
 import { essence, linesOf, occurrences } from "./values.js";
@@ -63,6 +63,8 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
     .flatMap((value) => comparable(value.lines, metadataOf(value)))
     .filter(([id, line]) => line && !kept.has(id));
   const lost = [...lostValues, ...new Map(lostLines).values()];
+  const leftS = base?.expiresAtMs && Math.max(Math.ceil((base.expiresAtMs - Date.now()) / 1000), 1);
+  const expiry = leftS ? `&ttl_s=${leftS}&ttl_jitter=0` : "";
   confirmChange({
     title: `Store this ${inPlace(values)}?`,
     explanation: [
@@ -70,10 +72,11 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
         h("p", sign("warn", "The key has changed since you began to edit. This may undo that.")),
       trimmed.length > 0 &&
         h("p", sign("warn", `This alters ${listed(trimmed)}: a browser trims outer spaces.`)),
+      leftS > 0 && h("p", `It keeps its expiry, in ${duration(1000 * leftS)}.`),
       values.length > 0 && [losses(lost), unseenWrites(key)],
     ],
     action: "Store",
-    ...write(target, { method: "PUT", headers, body }, "Stored"),
+    ...write(target, { method: "PUT", headers, body }, "Stored", expiry),
   });
 }
 
@@ -90,13 +93,13 @@ export function confirmDelete(target) {
   });
 }
 
-function write({ name, key, values, onChanged }, request, done) {
+function write({ name, key, values, onChanged }, request, done, query = "") {
   const headers = [...request.headers];
   if (key.context) headers.push(["X-Riak-Vclock", key.context]);
   // In a bucket without siblings, the context of a tombstone does not protect a later write.
   if (!values.length) headers.push(["If-None-Match", "*"]);
   return {
-    requests: [{ ...request, path: `${objectPath(name)}?trace=true`, headers }],
+    requests: [{ ...request, path: `${objectPath(name)}?trace=true${query}`, headers }],
     onDone(response) {
       onChanged();
       const replicas = JSON.parse(response.headers.get("X-Dynamo-Replicas"))?.write?.replicas ?? [];

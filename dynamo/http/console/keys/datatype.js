@@ -7,13 +7,13 @@ import { send } from "../lib/http.js";
 import { objectPath } from "../lib/names.js";
 import { caveat, heading } from "../lib/widgets.js";
 import { confirmDelete } from "./changes.js";
-import { opened, shownLines } from "./values.js";
+import { isAlive, opened, shownLines, timeLeft } from "./values.js";
 
 const NAMES = { gset: "grow-only set", hll: "HyperLogLog" };
 
 /** What the key holds, such as "set"; nothing if it has no value or a plain one. */
 export function datatypeOf({ siblings }) {
-  const values = siblings.filter((sibling) => !sibling.deleted);
+  const values = siblings.filter(isAlive);
   const kind = values.every((value) => value.datatype) && values[0]?.datatype;
   return NAMES[kind] ?? kind;
 }
@@ -33,6 +33,7 @@ export function datatypeView({ name, mayWrite }, key, reload) {
         h(
           "article.value",
           h("pre", { tabindex: 0 }, shownLines(value.lines)),
+          timeLeft(value),
           !value.is_whole && h("p.note", "Only its beginning is shown."),
         ),
       ),
@@ -49,7 +50,9 @@ async function readValue(path) {
   try {
     const response = await send({ path });
     const bytes = new Uint8Array(await response.arrayBuffer());
-    return opened({ content_type: response.headers.get("Content-Type"), is_whole: true }, bytes);
+    const content_type = response.headers.get("Content-Type");
+    const expires_in_ms = 1000 * response.headers.get("X-Dynamo-TTL") || null;
+    return opened({ content_type, expires_in_ms, is_whole: true }, bytes);
   } catch (error) {
     if (error.status !== 404) throw error;
     return { lines: ["Nothing is left: it was deleted or has expired."], is_whole: true };

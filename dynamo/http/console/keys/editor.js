@@ -5,7 +5,7 @@ import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
 import { confirmDelete, confirmStore, inPlace, metadataOf } from "./changes.js";
-import { essence, mismatch, opened, shownLines, union } from "./values.js";
+import { essence, hasExpired, mismatch, opened, shownLines, timeLeft, union } from "./values.js";
 
 /**
  * What is being written. `base` is the sibling whose metadata it will have, and `context` is that
@@ -15,7 +15,9 @@ let draft = null;
 
 function draftFor(name, key) {
   if (draft?.key === key) return draft;
-  const siblings = key.siblings.map((sibling) => opened(sibling));
+  // Where a read returns only the newest value, an expired one still hides the older ones.
+  const isGone = (one) => hasExpired(one) || (!key.allow_mult && hasExpired(key.siblings[0]));
+  const siblings = key.siblings.filter((one) => !isGone(one)).map((one) => opened(one));
   const values = siblings.filter((sibling) => !sibling.deleted);
   const sets = values.map((value) => new Set(value.lines.map(essence)));
   const isCommon = (line) => sets.every((set) => set.has(essence(line)));
@@ -84,6 +86,7 @@ function siblingCard(sibling, number, target, mayWrite) {
       { tabindex: 0 },
       deleted ? h("span.muted", "A client deleted the key.") : shownLines(lines, draft.isCommon),
     ),
+    timeLeft(sibling),
     metadataOf(sibling).map((pair) => h("p.note", pair.join(": "))),
     !is_whole &&
       h("p.note", "Only its beginning, without metadata; ", h("code", "dynamo get"), " shows all."),

@@ -2,7 +2,7 @@
 // round its large numbers and reorder its names.
 
 import { h } from "../lib/dom.js";
-import { many } from "../lib/format.js";
+import { duration, many } from "../lib/format.js";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 const HEX_BYTES_MAX = 256;
@@ -32,13 +32,20 @@ export function mismatch(text, type) {
   return "";
 }
 
+export const hasExpired = (sibling) => sibling.expires_in_ms === 0;
+export const isAlive = (sibling) => !sibling.deleted && !hasExpired(sibling);
+
+export const timeLeft = ({ expires_in_ms: leftMs }) =>
+  leftMs > 0 && h("p.note", `Expires in ${duration(leftMs)}`);
+
 /** A sibling with its `bytes`, its `lines` to show, and its `text` if that can be edited. */
 export function opened(sibling, bytes = bytesOf(sibling.body_base64)) {
   const text = sibling.content_encoding ? null : textOf(bytes, sibling.is_whole);
   const lines = text == null ? hexLines(bytes) : linesOf(text, sibling.content_type);
   // A text area would change carriage returns.
-  const isEditable = sibling.is_whole && !sibling.deleted && !text?.includes("\r");
-  return { ...sibling, bytes, lines, text: isEditable ? text : null };
+  const isEditable = sibling.is_whole && isAlive(sibling) && !text?.includes("\r");
+  const expiresAtMs = sibling.expires_in_ms && Date.now() + sibling.expires_in_ms;
+  return { ...sibling, bytes, lines, expiresAtMs, text: isEditable ? text : null };
 }
 
 const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));

@@ -8,6 +8,7 @@ import { caveat, columns, keyField, sign } from "../lib/widgets.js";
 import { bucketLists } from "./buckets.js";
 import { datatypeOf, datatypeView } from "./datatype.js";
 import { editor } from "./editor.js";
+import { hasExpired, isAlive } from "./values.js";
 
 export function keysView(page) {
   const { name, health } = page;
@@ -51,13 +52,15 @@ export function keysView(page) {
 }
 
 function headline({ siblings, context, allow_mult }) {
-  const values = siblings.filter((sibling) => !sibling.deleted).length;
+  const values = siblings.filter(isAlive).length;
   // Absence is never certain: `copies` omits a silent node that holds a hint from earlier.
   if (!context) return "was not found on any node that answered";
   const datatype = datatypeOf({ siblings });
   if (datatype) return `is a ${datatype}`;
-  if (!values || (!allow_mult && siblings[0].deleted)) return "is deleted";
-  return `has ${values === 1 ? "one value" : `${values} values`}${values < siblings.length ? " and a delete" : ""}`;
+  if (!values || (!allow_mult && !isAlive(siblings[0])))
+    return siblings.some(hasExpired) && !siblings[0].deleted ? "has expired" : "is deleted";
+  const isDeleted = siblings.some((sibling) => sibling.deleted);
+  return `has ${values === 1 ? "one value" : `${values} values`}${isDeleted ? " and a delete" : ""}`;
 }
 
 function remarks({ siblings, copies, context, allow_mult }, health) {
