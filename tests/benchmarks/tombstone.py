@@ -1,6 +1,6 @@
 """Measures whether forgetting deleted keys keeps pace with deletes.
 
-    python -m tests.benchmarks.tombstone [--rate 2000] [--duration-s 600] [--unwritten]
+    python -m tests.benchmarks.tombstone [--rate 2000] [--duration-s 600] [--unwritten | --ttl-s 20]
 
 Real nodes on this machine; keys are written and deleted at a steady rate, each once. Prints every
 ten seconds how many deletes were answered, how many tombstones the nodes hold and have forgotten,
@@ -8,8 +8,8 @@ and what disk and memory they take; then the same until no tombstone is left. A 
 minute and a half at least, and from then on what is held, disk and memory should stay level.
 
 With `--unwritten` the keys never had a value: the same tombstones for half the work, where the
-machine is too slow for the rate. No test: on a machine that is busy otherwise the figures are
-worthless.
+machine is too slow for the rate. With `--ttl-s` values of 1 KiB expire instead of being deleted,
+and the keys that wait are counted as tombstones.
 """
 
 import argparse
@@ -32,6 +32,7 @@ SAMPLE_S = 10.0
 FORGOTTEN_S_MAX = 600.0
 
 BODY = b"x" * 100
+EXPIRING = b"x" * 1024
 
 
 class Deletes:
@@ -41,12 +42,13 @@ class Deletes:
         outcomes: how many deletes ended how, by status; 0 without an answer.
     """
 
-    def __init__(self, rate: float, duration_s: float, context: str) -> None:
+    def __init__(self, rate: float, duration_s: float, context: str, ttl_s: float) -> None:
         """Nothing is deleted yet; keys are not written first where a context is given."""
         self.outcomes: Counter[int] = Counter()
         self._began_s = time.monotonic()
         self._numbers = iter(range(int(rate * duration_s)))
         self._rate = rate
+        self._ttl_s = ttl_s
         self._context = f"X-Riak-Vclock: {context}\r\n" if context else ""
 
     async def run(self, ports: Iterator[int]) -> None:
@@ -59,17 +61,17 @@ class Deletes:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         for number in self._numbers:
             await asyncio.sleep(self._began_s + number / self._rate - time.monotonic())
-            path = f"/buckets/deleted/keys/{number} HTTP/1.1\r\nHost: localhost\r\n"
+            query, body = (f"?ttl_s={self._ttl_s}", EXPIRING) if self._ttl_s else ("", BODY)
+            path = f"/buckets/deleted/keys/{number}{query} HTTP/1.1\r\nHost: localhost\r\n"
             try:
                 if not self._context:
-                    writer.write(
-                        f"PUT {path}Content-Type: text/plain\r\nContent-Length: {len(BODY)}\r\n\r\n"
-                        "".encode()
-                        + BODY
-                    )
-                    await _status(reader)
-                writer.write(f"DELETE {path}{self._context}\r\n".encode())
-                self.outcomes[await _status(reader)] += 1
+                    head = f"PUT {path}Content-Type: text/plain\r\nContent-Length: {len(body)}"
+                    writer.write(f"{head}\r\n\r\n".encode() + body)
+                    status = await _status(reader)
+                if not self._ttl_s:
+                    writer.write(f"DELETE {path}{self._context}\r\n".encode())
+                    status = await _status(reader)
+                self.outcomes[status] += 1
             except (OSError, EOFError):
                 self.outcomes[0] += 1
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -89,7 +91,9 @@ async def main() -> None:
     parser.add_argument("--rate", type=float, default=2000.0, help="deletes a second")
     parser.add_argument("--duration-s", type=float, default=600.0)
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--unwritten", action="store_true", help="delete keys without a value")
+    how = parser.add_mutually_exclusive_group()
+    how.add_argument("--ttl-s", type=float, default=0.0, help="let values expire instead")
+    how.add_argument("--unwritten", action="store_true", help="delete keys without a value")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         base_port = free_base_port(options.nodes)
@@ -97,7 +101,7 @@ async def main() -> None:
             Path(directory) / "data", nodes=options.nodes, base_port=base_port
         ) as cluster:
             context = await _context(cluster) if options.unwritten else ""
-            deletes = Deletes(options.rate, options.duration_s, context)
+            deletes = Deletes(options.rate, options.duration_s, context, options.ttl_s)
             ports = itertools.cycle(range(base_port, base_port + options.nodes))
             _tell("      s   deletes    failed  tombstones  forgotten  disk MiB  memory MiB")
             began_s = time.monotonic()
@@ -129,6 +133,8 @@ async def _sample(cluster: LocalCluster, deletes: Deletes, began_s: float) -> in
             report = await client.tombstones()
             stats = await client.stats()
         held += int(str(report["held"]))
+        held += int(str(stats["expiring_keys"]))
+        forgotten += int(str(stats["expired_keys_collected_total"]))
         forgotten += int(str(stats["tombstones_collected_total"]))
         memory_kib += _memory_kib(node.pid)
     answered = deletes.outcomes[204]
