@@ -9,6 +9,7 @@ from typing import Any
 from wsgiref.simple_server import make_server
 
 from dynamo import JSON, DynamoError, Session, SyncClient
+from dynamo.errors import BadRequest
 
 LOGIN_S = 30 * 60
 
@@ -46,6 +47,8 @@ def application(environ: dict[str, Any], start_response: Callable[..., object]) 
         session = Session(cookies.get("seen"))  # the next click sees this one, through any node
         status, text = click(action, word, cookies, session)
         cookies["seen"] = session.token
+    except BadRequest as error:  # perhaps a damaged cookie, which must not come back
+        status, text, cookies["seen"] = "400 Bad Request", str(error), ""
     except DynamoError as error:
         status, text = "503 Service Unavailable", str(error)
     own = [name for name in ("login", "seen") if name in cookies]

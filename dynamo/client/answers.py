@@ -117,7 +117,7 @@ def require_route(answer: Answer, feature: str) -> Answer:
     Raises:
         Unsupported: it is.
     """
-    if answer.status == 404 and answer.headers.get("content-type") == "text/html":
+    if _is_unknown_path(answer):
         raise Unsupported(f"{feature} cannot be used", definite=True)
     return answer
 
@@ -148,6 +148,8 @@ def expect(answer: Answer, *statuses: int, read: bool) -> None:
     """
     if answer.status in statuses:
         return
+    if _is_unknown_path(answer):
+        raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
     if 400 <= answer.status < 500:
         raise Refused(answer.status, _text(answer))
     raise BadAnswer(f"unexpected status {answer.status}: {_text(answer)}", definite=read)
@@ -182,6 +184,10 @@ def _parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
         return [(answer.headers, answer.body)]
     boundary = boundary_of(answer.headers.get("content-type", ""))
     return list(split_parts(answer.body, boundary))
+
+
+def _is_unknown_path(answer: Answer) -> bool:
+    return answer.status == 404 and answer.headers.get("content-type") == "text/html"
 
 
 def _text(answer: Answer) -> str:

@@ -115,8 +115,12 @@ class Client:
                 for all replicas and not only for the quorum.
 
         Raises:
-            BadRequest: a name is empty or too long.
+            BadRequest: a name is empty or too long, or `codec` is no `Codec`.
         """
+        if not isinstance(codec, Codec):
+            raise BadRequest(
+                f"codec must be dynamo.JSON, dynamo.TEXT or a Codec, not {codec!r:.80}"
+            )
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
         return BucketClient(BucketRequests(self._shared, bucket, on_receipt), codec, resolve)
 

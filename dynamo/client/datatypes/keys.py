@@ -124,6 +124,8 @@ class DataTypeKey(Generic[_V]):
         answer = await self._requests.ask(self._key, request, options, kind)
         if answer.status == 403 and b"datatype" in answer.body:
             raise self._needs_type("the bucket's type has no datatype")
+        if answer.status == 409 and b"allow_mult" in answer.body:
+            raise self._needs_type("the bucket has no type, and not allow_mult")
         return require_route(answer, "data types")
 
     def _fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
@@ -150,7 +152,7 @@ class DataTypeKey(Generic[_V]):
     def _needs_type(self, reason: str) -> BadRequest:
         kind = self._kinds[0]
         return BadRequest(
-            f"{reason}; use a bucket type that was created for this one, as by"
+            f"{reason}; name a bucket type with the datatype {kind}, such as that of"
             f' `dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\'`'
         )
 

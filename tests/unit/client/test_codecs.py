@@ -16,6 +16,11 @@ def test_what_is_written_is_read(codec, data):
     assert decoded(encoded(data, codec), codec) == data
 
 
+def test_the_name_of_a_codec_is_not_taken_for_one():
+    with pytest.raises(BadRequest):
+        Client(["http://127.0.0.1:1"]).bucket("b", codec="json")
+
+
 def test_text_is_read_in_its_charset():
     assert decoded(Value(body=b"\xe9", content_type="text/plain; charset=latin-1"), TEXT) == "é"
 

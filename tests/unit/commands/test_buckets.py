@@ -22,6 +22,11 @@ async def test_a_listing_that_ends_early_fails(node):
     assert (done.exit_code, done.stdout) == (1, "a\n")
 
 
+async def test_an_unknown_type_is_named_as_the_cause(node):
+    node.says(KEYS, status=404, body=b"<html>", headers={"Content-Type": "text/html"})
+    assert "bucket type" in (await run(node, "keys", "--type", "t", "b")).stderr
+
+
 async def test_buckets_are_listed(node):
     node.says("GET /buckets", body=b'{"buckets":["a","b"]}{"buckets":[]}')
     assert (await run(node, "buckets")).stdout == "a\nb\n"
