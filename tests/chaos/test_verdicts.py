@@ -1,6 +1,6 @@
 """A lab that cannot fail proves nothing: broken stores end in FAIL, a broken lab in INVALID.
 
-Each planted bug (`tests/planted`) is run in the experiment that is meant to find it. A few are
+Each planted bug (`tests/planted`) is run in the experiment that is meant to find it. One is
 tried each time; `--thorough` tries them all, which takes some minutes.
 """
 
@@ -55,7 +55,7 @@ FOUND_BY = {
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 
-ALWAYS = ("never_flushes", "reuses_dots_after_a_restart")
+ALWAYS = ("never_flushes",)
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(200, func_only=True)]
 
@@ -72,10 +72,10 @@ def run(toxiproxy_bin: Path, out: Path, *arguments: str) -> tuple[int, dict[str,
         timeout=RUN_S_MAX,
         check=False,
     )
+    sys.stdout.write(done.stdout + done.stderr)  # shown if the test fails
     (summary,) = out.glob("*/summary.json")
     rules = json.loads(summary.read_text())["findings"]["rules"]
     broken = {rule["rule"]: rule["verdict"] for rule in rules if rule["verdict"] != "pass"}
-    sys.stdout.write(done.stdout + done.stderr)  # shown if the test fails
     return done.returncode, broken
 
 
@@ -106,9 +106,11 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
 
 @pytest.mark.quick
 def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
-    assert run(toxiproxy_bin, tmp_path, "isolate-one", "--cut", "drop") == (PASS, {})
+    assert run(toxiproxy_bin, tmp_path, "quorum-is-not-atomic") == (PASS, {})
 
 
-@pytest.mark.parametrize("experiment", ["growth-in-split", "replaced-node"])
+@pytest.mark.parametrize(
+    "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
+)
 def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})

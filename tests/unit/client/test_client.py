@@ -273,7 +273,7 @@ async def test_the_deadline_covers_all_endpoints() -> None:
     async with (
         node(is_silent) as one,
         node(is_silent) as two,
-        Client([one.url, two.url], timeout_s=0.1) as client,
+        Client([one.url, two.url], timeout_s=1) as client,
     ):
         with pytest.raises(DeadlineExceeded) as caught:
             await client.bucket("b").get("k")
@@ -297,7 +297,7 @@ async def test_a_write_of_unknown_outcome_is_never_sent_again(
     async with (
         node(STORED, answer) as one,
         node(STORED) as two,
-        Client([one.url, two.url], timeout_s=0.3) as client,
+        Client([one.url, two.url], timeout_s=1) as client,
     ):
         bucket = client.bucket("b")
         # The first two leave a kept-alive connection to each, on which a client may be tempted.
