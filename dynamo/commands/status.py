@@ -93,9 +93,12 @@ async def _ask(urls: Sequence[str]) -> _Seen:
             own = checked(await asked.client.stats(), HintRoom)
             return _Seen(asked.members, None, {asked.members.node: own})
     health = checked(reports[0], Health)
-    if health.verdict.next_failure is None:
-        said = f"Unknown: {health.node} runs version 0.1.0, whose verdict ignores R and W."
-        verdict = msgspec.structs.replace(health.verdict, can_wait=said)
+    if asked.is_old:
+        verdict = msgspec.structs.replace(
+            health.verdict,
+            clients=f"Unknown: {health.node} runs version 0.1.0, whose verdict ignores R and W.",
+            can_wait="Unknown. Ask a node that is upgraded.",
+        )
         health = msgspec.structs.replace(health, verdict=verdict)
     return _Seen(asked.members, health, checked(reports[1], dict[NodeId, HintRoom | None]))
 
@@ -160,7 +163,7 @@ def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:
         return "not serving" if member.node == seen.members.node else _UNKNOWN
     verdict = seen.health.verdict
     if one.node in verdict.away:
-        return "down" if one.opinion == "down" else "suspected"
+        return "down"
     if one.opinion != "up":
         return f"cut off from {seen.members.node}"
     usual = "up" if one.state == "member" else one.state

@@ -75,7 +75,7 @@ function row(one, health) {
 }
 
 function state({ node, opinion, state }, verdict) {
-  if (opinion === "down" && verdict.away.includes(node)) return sign("bad", "down");
+  if (verdict.away.includes(node)) return sign("bad", "down");
   if (opinion !== "up") return sign("warn", "no answer");
   if (Object.hasOwn(verdict.troubles, node)) return sign("warn", verdict.troubles[node]);
   return sign("ok", state === "member" ? "up" : state);
