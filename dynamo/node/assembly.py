@@ -451,6 +451,8 @@ class Assembly(ABC):
             self.links,
             self.stores,
             self.maintenance,
+            self.gate,
+            self.witnesses,
             recorder,
             self._loop.time,
             self.wall_ms,

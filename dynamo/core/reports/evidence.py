@@ -2,7 +2,7 @@
 
 import enum
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from msgspec import Struct
 
@@ -73,6 +73,10 @@ class Evidence:
     def where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
         """The nodes whose vitals meet a condition."""
         return {node for node, vitals in self.vitals.items() if holds(vitals)}
+
+    def named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
+        """The nodes that any vitals name."""
+        return {node for vitals in self.vitals.values() for node in names(vitals)}
 
     def total(self, count: Callable[[Vitals], int]) -> int:
         """A sum over the nodes that answered."""

@@ -105,6 +105,36 @@ def duplicates(seen: Evidence) -> Iterator[Finding]:
         )
 
 
+def identities(seen: Evidence) -> Iterator[Finding]:
+    """Nodes that are not who they should be, or cannot make sure of their cluster yet."""
+    if rivals := seen.named(lambda vitals: vitals.rivals):
+        yield Finding(
+            Tone.BAD,
+            "Nodes were removed on both sides of a split",
+            f"{listed(rivals)} went on apart, and may have writes that this cluster lacks.",
+            "No. The smaller side stops, and its writes are only on its disks.",
+            'Keep those disks, and read "Removed on both sides" in the manual, under Members.',
+        )
+    if strangers := seen.named(lambda vitals: vitals.strangers):
+        yield Finding(
+            Tone.WARN,
+            "A node of another cluster is in the way",
+            f"A node of another cluster answers at the address of {listed(strangers)}.",
+            "No. Clients that use this address reach the wrong cluster.",
+            f"Stop that node, and give {listed(strangers)} the address back.",
+            presses=True,
+        )
+    if waiting := seen.where(lambda vitals: vitals.refills and vitals.awaited):
+        awaited = listed({node for one in waiting for node in seen.vitals[one].awaited})
+        yield Finding(
+            Tone.WARN,
+            "A node with a new disk waits",
+            f"{subject(waiting, 'is', 'are')} not refilled and cannot vote without {awaited}.",
+            "At a cost. Replicas are missing meanwhile.",
+            f"Start {awaited} or check the network. Declare dead what will not return.",
+        )
+
+
 def links(seen: Evidence) -> Iterator[Finding]:
     """Nodes that some reach and others do not."""
     running = {one.node for one in seen.situation.nodes} - seen.away

@@ -72,6 +72,7 @@ def judge(situation: Situation) -> Verdict:
         *node_rules.disks(seen),
         *node_rules.expired_keys(seen),
         *node_rules.duplicates(seen),
+        *node_rules.identities(seen),
         *node_rules.links(seen),
         *quorum_rules.unmet_quorums(outlook),
         *node_rules.slow_nodes(seen),

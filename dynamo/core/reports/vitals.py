@@ -71,6 +71,9 @@ class Vitals(Struct, frozen=True, kw_only=True):
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         duplicates: the names that it saw used by a second process, with that one's address.
+        strangers: members at whose address it met a node of another cluster.
+        rivals: nodes that it met in the last hour after removals on both sides of a split.
+        awaited: the nodes that it has to reach before it votes and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
     """
 
@@ -88,6 +91,9 @@ class Vitals(Struct, frozen=True, kw_only=True):
     pacing_rate: Amount = 0
     serves: bool = True
     duplicates: Mapping[NodeId, str] = {}
+    strangers: Sequence[NodeId] = ()
+    rivals: Sequence[NodeId] = ()
+    awaited: Sequence[NodeId] = ()
     expired: Expired = Expired()
     clock_error_s: Amount = 0
 

@@ -9,6 +9,8 @@ from dynamo.core.reports.key_copies import Excerpt, excerpt_of
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.gate import Gate
+from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.peers.links import Links
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stores import Stores
@@ -23,6 +25,8 @@ class OwnReports:
         links: Links,
         stores: Stores,
         maintenance: Maintenance,
+        gate: Gate,
+        witnesses: Witnesses,
         recorder: Recorder,
         clock_s: Callable[[], float],
         wall_ms: Callable[[], int],
@@ -34,6 +38,8 @@ class OwnReports:
         self._links = links
         self._stores = stores
         self._maintenance = maintenance
+        self._gate = gate
+        self._witnesses = witnesses
         self._recorder = recorder
         self._clock_s = clock_s
         self._wall_ms = wall_ms
@@ -60,6 +66,9 @@ class OwnReports:
             pacing_rate=round(recorder.read("pacing_rate")),
             serves=self._is_serving(),
             duplicates=self.duplicates(),
+            strangers=self._gate.strangers,
+            rivals=self._gate.rivals,
+            awaited=sorted(self._witnesses.awaited),
             expired=self._expired(),
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
         )

@@ -29,11 +29,6 @@ export function nodeTable(health) {
       title(nodes.length - verdict.away.length, nodes.length),
       `Cluster level ${health.level}. Figures of the last minute`,
     ),
-    health.can_upgrade &&
-      h(
-        "p.note",
-        prose("All nodes know a higher level: `dynamo cluster upgrade` switches new features on."),
-      ),
     h(
       "table.stacking",
       columns(
@@ -45,6 +40,11 @@ export function nodeTable(health) {
         shown.map((one) => row(one, health)),
       ),
     ),
+    health.can_upgrade &&
+      h(
+        "p.note",
+        prose("All nodes know a higher level: `dynamo cluster upgrade` switches new features on."),
+      ),
     folds &&
       h(
         "div.actions",
