@@ -56,16 +56,17 @@ class DatatypeClients:
     def __init__(self, world, plan):
         self._world, self._plan = world, plan
         self._rng = world.rng("datatypes")
-        self._tally, self._cart, *self._locks = plan.datatype_keys
+        self._tally, self._cart, *self._locks = plan.datatype_keys or keys_in("")
         self._adds = {self._tally: {}, self._cart: {}}
         self._may_be_removed, self._removed = set(), set()
         self._winners = Counter()
         self._violations = []
-        self.seen = Counter()
+        self.counts = Counter()
 
     async def run(self, until_s):
         """Let them work."""
-        await asyncio.gather(*(self._client(until_s) for _ in range(CLIENTS)))
+        if self._plan.datatype_keys:
+            await asyncio.gather(*(self._client(until_s) for _ in range(CLIENTS)))
 
     async def _client(self, until_s):
         world, rng, mix = self._world, self._rng, self._plan.mix
@@ -110,14 +111,14 @@ class DatatypeClients:
             self._may_be_removed.update(members)
         if outcome is Outcome.ACKNOWLEDGED:
             self._removed.update(members)
-            self.seen["members removed"] += len(members)
+            self.counts["members removed"] += len(members)
 
     async def _claim(self, left_s):
         lock = self._locks[min(max(int(LOCKS * left_s / self._plan.trouble_s), 0), LOCKS - 1)]
         _, results = await self._update(lock, SetText(b"mine", only_if="missing"))
         if results is not None:
             self._winners[lock] += results[0].number
-            self.seen["claims won"] += results[0].number
+            self.counts["claims won"] += results[0].number
 
     def _new_member(self, name):
         adds = self._adds[name]
@@ -133,7 +134,7 @@ class DatatypeClients:
                 self._world, at, key_of(name), *quorums, *operations, **how
             ),
         )
-        self.seen[f"updates {outcome.value}"] += 1
+        self.counts[f"updates {outcome.value}"] += 1
         return outcome, results
 
     async def _read(self, name):
@@ -168,17 +169,19 @@ class DatatypeClients:
 
     # -- rules -----------------------------------------------------------------------------------
 
-    def judge(self, final):
-        """The rules that were broken, given each key's state on its replicas in the end."""
-        tally = value_in(final[self._tally])
+    def broken_rules(self, held):
+        """`held` gives the state of a key on its replicas in the end."""
+        if not self._plan.datatype_keys:
+            return []
+        tally = value_in(held(self._tally))
         self._check_tally(tally)
         self._check_members(self._tally, (tally or {}).get(MEMBERS, []), set(), set())
-        cart = value_in(final[self._cart]) or []
+        cart = value_in(held(self._cart)) or []
         self._check_members(self._cart, cart, self._may_be_removed, self._removed)
         # A majority holds only while no disk forgets, and while all count the same replicas.
         if not (self._plan.has_losses or self._plan.mix.follows_n_val):
             self._broken("winners", "*", [lock for lock, won in self._winners.items() if won > 1])
-        return self._violations
+        return list(self._violations)
 
     def _check_tally(self, tally):
         if tally and tally[COUNT] != len(tally[MEMBERS]):

@@ -20,6 +20,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
+from tests.simulation.support.datatypes import keys_in
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
@@ -67,6 +68,7 @@ class Plan:
         trouble_s: how long clients and troubles go on.
         reshapes: what is done to the members.
         visits: what clients with TTLs and tokens do.
+        datatype_keys: those of the clients of data types; none if there are no such clients.
         accidents: the mistakes that operators make.
     """
 
@@ -78,6 +80,7 @@ class Plan:
     trouble_s: float
     reshapes: Reshapes = field(default_factory=Reshapes)
     visits: Visits = field(default_factory=Visits)
+    datatype_keys: Sequence[str] = ()
     accidents: Sequence[str] = ()
 
     @property
@@ -114,6 +117,8 @@ def _draw_members(seed: int) -> Plan:
     conditional = random.Random(f"{seed}/conditions").choice([0.0, 0.0, 0.2, 0.8])
     plan = replace(plan, mix=replace(plan.mix, conditional=conditional))
     plan = replace(plan, visits=_visits(random.Random(f"{seed}/visits"), plan))
+    if random.Random(f"{seed}/datatypes").random() < 0.4:
+        plan = replace(plan, datatype_keys=keys_in(plan.mix.keys[0].partition("/")[0]))
     if rng.random() < 0.35:
         return plan
     kinds = [kind for kind in CHANGES if rng.random() < 0.5] or ["join", "leave"]

@@ -33,6 +33,7 @@ from tests.simulation.support.copies import (
     wrong_ledgers,
     wrong_trees,
 )
+from tests.simulation.support.datatypes import DatatypeClients
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.history import History
 from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
@@ -121,6 +122,9 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
 
 
 async def _run(world: World, seed: int, plan: Plan) -> Result:
+    def held_in_the_end(name: str) -> Siblings:
+        return _held_by_replicas(world, name, _n_of(world, plan, key_of(name)))
+
     await world.start_all()
     history = History(
         world.loop.time, copies_may_go=plan.has_losses, losses_are_noticed=plan.losses_are_noticed
@@ -129,6 +133,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     operators = Operators(world, plan.changes, copies_may_go=plan.has_losses)
     reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
     visitors = Visitors(world, plan.visits, copies_may_go=plan.has_losses)
+    datatypes = DatatypeClients(world, plan)
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
@@ -136,6 +141,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         group.create_task(nemesis.run(until_s))
         group.create_task(reshaper.run(until_s))
         group.create_task(visitors.run(until_s))
+        group.create_task(datatypes.run(until_s))
         group.create_task(accidents.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
@@ -150,9 +156,10 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     violations = await _quiet(world, plan) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     violations = visitors.violations + (violations or visitors.broken_rules())
+    violations = violations or datatypes.broken_rules(held_in_the_end)
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan, visitors) or await _judge(world, plan, history)
-        violations += visitors.broken_rules()
+        violations += visitors.broken_rules() + datatypes.broken_rules(held_in_the_end)
     if not violations and BOTH_SIDES in plan.accidents:
         wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
         violations = [Violation(rule="sides", key="*", text=text) for text in wrongs]
@@ -168,6 +175,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + _changes_seen(operators)
         + reshaper.counts
         + visitors.counts
+        + datatypes.counts
         + accidents.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
@@ -200,7 +208,7 @@ def _changes_seen(operators: Operators) -> Counter[str]:
 
 async def _quiet(world: World, plan: Plan) -> list[Violation]:
     """Wait until nothing is left to do; what still is when there was time enough."""
-    keys = [key_of(name) for name in (*plan.mix.keys, *plan.visits.keys)]
+    keys = [key_of(name) for name in (*plan.mix.keys, *plan.visits.keys, *plan.datatype_keys)]
     return await _nothing_left("unsettled", lambda: _unquiet(world, keys, plan), QUIET_S_MAX)
 
 
