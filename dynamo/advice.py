@@ -1,10 +1,9 @@
 """Warnings about settings with which a node starts, but will not do what its operator expects."""
 
-import ipaddress
 from collections.abc import Iterator
 from typing import Final, cast
 
-from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.config import ClusterConfig, NodeConfig, is_loopback
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS, coerced
 from dynamo.errors import BadRequest
@@ -31,6 +30,20 @@ def about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterator[str]:
     yield from _about_quorums(cluster)
 
 
+def about_open_ports(node: NodeConfig) -> Iterator[str]:
+    """A sentence for each port that other machines can use without proving who they are."""
+    if node.has_open_client_port:
+        yield (
+            f"anybody who reaches {node.http_address} can read and delete everything;"
+            ' `dynamo cert create`, `dynamo user add` and [node] logins = "required" change that'
+        )
+    if node.has_open_peer_port:
+        yield (
+            f"anybody who reaches {node.rpc_address} can pose as a node;"
+            ' `dynamo cert create`, [node] certs_dir and peer_tls = "require" change that'
+        )
+
+
 def _about_quorums(cluster: ClusterConfig) -> Iterator[str]:
     tables = {"bucket_defaults": cluster.bucket_defaults, "type_defaults": cluster.type_defaults}
     tables |= {f"bucket_types.{name}": given for name, given in cluster.types.items()}
@@ -47,13 +60,13 @@ def _about_quorums(cluster: ClusterConfig) -> Iterator[str]:
 
 def _about_addresses(node: NodeConfig) -> Iterator[str]:
     hosts = [node.advertised_rpc.host, *(seed.address.host for seed in node.seeds)]
-    remote = [host for host in hosts if not _is_loopback(host)]
-    if remote and _is_loopback(node.rpc_host):
+    remote = [host for host in hosts if not is_loopback(host)]
+    if remote and is_loopback(node.rpc_host):
         yield (
             f"[node] rpc_host is {node.rpc_host}, which other machines cannot reach, but seeds or"
             f" advertise_host name {remote[0]}; set rpc_host to this machine's address"
         )
-    elif remote and node.advertise_host and _is_loopback(node.advertise_host):
+    elif remote and node.advertise_host and is_loopback(node.advertise_host):
         yield (
             f"[node] advertise_host is {node.advertise_host}, which other machines cannot reach,"
             f" but seeds name {remote[0]}; set it to this machine's address"
@@ -70,13 +83,6 @@ def _about_addresses(node: NodeConfig) -> Iterator[str]:
             f"[node] seeds has this node at {used[node.node_id]}, but rpc_port is {node.rpc_port};"
             " each seed needs the node_id and the rpc_port of its node"
         )
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def about_size(nodes: int, defaults: Properties) -> Iterator[str]:

@@ -33,6 +33,7 @@ _DECLARED_IN = {
     "bucket-type": "dynamo.commands.bucket_type:bucket_type",
     "buckets": "dynamo.commands.buckets:buckets",
     "chaos": "dynamo.commands.chaos:chaos",
+    "cert": "dynamo.commands.cert:cert",
     "cluster": "dynamo.commands.cluster:cluster",
     "compact": "dynamo.commands.compact:compact",
     "config": "dynamo.commands.samples:config",

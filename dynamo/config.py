@@ -48,6 +48,7 @@ WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})
 Durability = Literal["fsync", "os"]
 Join = Literal["auto", "ask"]
 Logins = Literal["off", "trial", "required"]
+PeerTls = Literal["accept", "offer", "require"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 LogFormat = Literal["text", "json"]
 
@@ -143,6 +144,8 @@ _DataDir = Annotated[Path, msgspec.Meta(description="the path of a directory")]
 _Durability = Annotated[Durability, msgspec.Meta(description='"fsync" or "os"')]
 _Join = Annotated[Join, msgspec.Meta(description='"auto" or "ask"')]
 _Logins = Annotated[Logins, msgspec.Meta(description='"off", "trial" or "required"')]
+_PeerTls = Annotated[PeerTls, msgspec.Meta(description='"accept", "offer" or "require"')]
+_OptionalPath = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$", description='a path, or ""')]
 _LogLevel = Annotated[LogLevel, msgspec.Meta(description='"debug", "info", "warning" or "error"')]
 _LogFormat = Annotated[LogFormat, msgspec.Meta(description='"text" or "json"')]
 
@@ -250,6 +253,13 @@ class NodeConfig:
             `dynamo cluster change` ("ask"), for example to let it replace another node.
         logins: whether clients need a user and a password. "off": only to manage users. "trial":
             what would be refused is counted and logged, and served. "required": it is refused.
+        certs_dir: the node's folder from `dynamo cert create`; relative to the directory of the
+            settings file. With it, nodes prove themselves to each other, and the ports for clients
+            take TLS besides plain connections.
+        peer_tls: how a node with `certs_dir` talks to other nodes. "require": only with TLS.
+            "offer": it dials with TLS, and takes both. "accept": it dials without, and takes both.
+        http_cert: a PEM file with a key and its certificates, which clients are shown instead of
+            the node's own; relative like `certs_dir`.
         durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
             operating system has it, so it survives the end of the process, but not of the machine.
         map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
@@ -306,6 +316,9 @@ class NodeConfig:
     weight: _Weight = 1
     join: _Join = "auto"
     logins: _Logins = "off"
+    certs_dir: _OptionalPath = ""
+    peer_tls: _PeerTls = "require"
+    http_cert: _OptionalPath = ""
     durability: _Durability = "fsync"
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
@@ -363,6 +376,36 @@ class NodeConfig:
                 f"[node] queued_bytes_max is {self.queued_bytes_max}, but must be"
                 f" at least object_bytes_max ({self.object_bytes_max})"
             )
+        self._check_locks()
+
+    def _check_locks(self) -> None:
+        if self.peer_tls != "require" and not self.certs_dir:
+            raise ConfigError(f"[node] peer_tls is {self.peer_tls!r}, but needs certs_dir")
+        if self.logins == "required" and self.has_open_peer_port:
+            raise ConfigError(
+                '[node] logins is "required", but needs certs_dir and peer_tls = "require":'
+                f" whoever reaches {self.rpc_address} could pose as a node, and make a user"
+            )
+
+    @property
+    def requires_peer_tls(self) -> bool:
+        """Whether only nodes with a certificate are accepted."""
+        return bool(self.certs_dir) and self.peer_tls == "require"
+
+    @property
+    def dials_with_tls(self) -> bool:
+        """Whether its own connections to other nodes use TLS."""
+        return bool(self.certs_dir) and self.peer_tls != "accept"
+
+    @property
+    def has_open_peer_port(self) -> bool:
+        """Whether other machines may connect as nodes without a certificate."""
+        return not (self.requires_peer_tls or is_loopback(self.rpc_host))
+
+    @property
+    def has_open_client_port(self) -> bool:
+        """Whether other machines may make requests without a login."""
+        return not (self.logins == "required" or is_loopback(self.http_host))
 
     @property
     def http_address(self) -> Address:
@@ -392,6 +435,14 @@ def with_safe_timeout(node: NodeConfig, cluster: ClusterConfig) -> NodeConfig:
     bound. The timeout gives way, because the bound must stay equal on all nodes.
     """
     return replace(node, replica_timeout_s=min(node.replica_timeout_s, cluster.stragglers_s_max))
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach a host."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def _is_host(text: str) -> bool:

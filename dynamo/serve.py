@@ -40,6 +40,7 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
+from dynamo.tls.certificates import Certificates
 
 log = logging.getLogger(__name__)
 
@@ -77,6 +78,7 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
     limits.require_enough(settings.node)
     http_port(settings.node).require_free()
     rpc_port(settings.node).require_free()
+    certificates = _certificates(settings)
     directory = DataDirectory(
         settings.node.data_dir,
         cluster=settings.cluster.name,
@@ -97,7 +99,16 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
             directory.migrate(map_bytes_max=settings.node.map_bytes_max)
-            runner.run(_run(settings, directory, stop_on_eof=stop_on_eof))
+            runner.run(_run(settings, directory, certificates, stop_on_eof=stop_on_eof))
+
+
+def _certificates(settings: Settings) -> Certificates | None:
+    config = settings.node
+    return (
+        Certificates(config, settings.cluster.name)
+        if config.certs_dir or config.http_cert
+        else None
+    )
 
 
 def _handle_signals() -> None:
@@ -119,7 +130,11 @@ def _handle_signals() -> None:
 
 def _warn_of_settings(settings: Settings) -> None:
     doubts = advice.about_settings(settings.cluster, settings.node)
-    for sentence in (*doubts, *limits.warnings(settings.node)):
+    for sentence in (
+        *doubts,
+        *advice.about_open_ports(settings.node),
+        *limits.warnings(settings.node),
+    ):
         log.warning(sentence)
 
 
@@ -151,7 +166,13 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def _run(settings: Settings, directory: DataDirectory, *, stop_on_eof: bool) -> None:
+async def _run(
+    settings: Settings,
+    directory: DataDirectory,
+    certificates: Certificates | None,
+    *,
+    stop_on_eof: bool,
+) -> None:
     main = asyncio.current_task()
     assert main is not None
 
@@ -170,7 +191,7 @@ async def _run(settings: Settings, directory: DataDirectory, *, stop_on_eof: boo
         _wake_when_parent_dies()
         call_at_end_of_input(orphaned)
     try:
-        async with _serving(settings, directory) as node:
+        async with _serving(settings, directory, certificates) as node:
             config = settings.node
             say(
                 f"node {config.node_id} serves HTTP on http://{config.http_address},"
@@ -205,18 +226,27 @@ def _client_share() -> Share:
 
 
 @asynccontextmanager
-async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterator[Node]:
+async def _serving(
+    settings: Settings, directory: DataDirectory, certificates: Certificates | None
+) -> AsyncIterator[Node]:
     """A serving node, which is shut down at the end of the context."""
     config = settings.node
     clients = _client_share()
+    wire = TcpWire(certificates if config.certs_dir else None, dials_tls=config.dials_with_tls)
     async with AsyncExitStack() as put_away:
-        node = await _node(settings, directory)
+        node = await _node(settings, directory, wire)
         put_away.push_async_callback(node.stop)
         try:
             await node.start()
         except OSError as error:
             raise rpc_port(config).explain(error) from error
-        api = Api(node, local_password=_new_local_password(directory.path))
+        api = Api(
+            node, local_password=_new_local_password(directory.path), certificates=certificates
+        )
+        if certificates is not None:
+            node.statistics.add(certificates.figures())
+            watching = asyncio.create_task(certificates.watch(), name="certificates")
+            put_away.callback(watching.cancel)
         api.start()
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
@@ -230,7 +260,7 @@ async def _serving(settings: Settings, directory: DataDirectory) -> AsyncIterato
         yield node
 
 
-async def _node(settings: Settings, directory: DataDirectory) -> Node:
+async def _node(settings: Settings, directory: DataDirectory, wire: TcpWire) -> Node:
     reserve.release(directory.engine_path)
     engine = LmdbEngine(
         directory.engine_path,
@@ -245,7 +275,7 @@ async def _node(settings: Settings, directory: DataDirectory) -> Node:
             engine=engine,
             lineage=directory.lineage,
             level_lock=directory,
-            wire=TcpWire(),
+            wire=wire,
             rng=random.Random(),
             wall_ms=_wall_clock(settings.node.clock_offset_s),
             stopwatch_s=time.perf_counter,

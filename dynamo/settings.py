@@ -59,7 +59,15 @@ def load(path: Path) -> Settings:
     tables = _read(path)
     cluster = _cluster(path, tables["cluster"])
     node = _convert(path, "node", tables["node"], NodeConfig)
-    return Settings(cluster=cluster, node=replace(node, data_dir=path.parent / node.data_dir))
+    node = replace(node, data_dir=path.parent / node.data_dir)
+    for name in ("certs_dir", "http_cert"):
+        if given := getattr(node, name):
+            if (path.parent / given).resolve().is_relative_to(node.data_dir.resolve()):
+                raise ConfigError(
+                    f"{path}: [node] {name} is in data_dir, so backups would have keys"
+                )
+            node = replace(node, **{name: str(path.parent / given)})  # type: ignore[arg-type]
+    return Settings(cluster=cluster, node=node)
 
 
 def load_shared(path: Path) -> Settings:

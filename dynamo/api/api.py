@@ -19,6 +19,7 @@ from dynamo.api.objects import Objects
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.api.users import Users
 from dynamo.node.node import Node
+from dynamo.tls.certificates import Certificates
 
 _LARGEST_AT_ONCE_MIN: Final = 4
 """The memory limit holds at least this many objects of the largest size."""
@@ -39,6 +40,7 @@ class Api:
         memory_bytes_max: for the values that arrive, and as much for large answers.
         large_answers: the answers that clients have not read yet.
         config: the node's settings.
+        tls: for the `Listener` of each door.
         random_bits: its source of randomness.
     """
 
@@ -47,6 +49,7 @@ class Api:
         node: Node,
         *,
         local_password: str = "",
+        certificates: Certificates | None = None,
         secret_bytes: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         """Serve a node.
@@ -54,10 +57,12 @@ class Api:
         Args:
             node: what is served.
             local_password: of the user `local-admin`; "" if there is none.
+            certificates: for TLS.
             secret_bytes: draws passwords and salts. The node's randomness is not secret.
         """
         self._node = node
         self.config = config = node.config
+        self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
         self.objects = Objects(node, self.buckets)

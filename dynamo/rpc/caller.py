@@ -26,7 +26,14 @@ from dynamo.errors import (
 from dynamo.rpc.connection import Connection, Connections
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity, Process, check_answer, hello
+from dynamo.rpc.handshake import (
+    HANDSHAKE_S_MAX,
+    Identity,
+    Process,
+    certificate_refusal,
+    check_answer,
+    hello,
+)
 from dynamo.rpc.instances import Claim, Instances
 from dynamo.rpc.messages.base import Closing, Failed, R, Reply, Request
 
@@ -49,8 +56,8 @@ class PeersLimits:
         calls_in_flight_max: unanswered calls on one connection.
         write_buffer_bytes_max: bytes that a peer has not read yet; one frame may exceed this.
         frame_bytes_max: largest frame in either direction.
-        dial_timeout_s: for connecting and the handshake together; at most `HANDSHAKE_S_MAX`. Covers
-            both because a proxy may connect and then stay silent.
+        dial_timeout_s: for connecting and the handshake together, because a proxy may connect and
+            then stay silent. The handshake alone never gets more than `HANDSHAKE_S_MAX`.
     """
 
     calls_in_flight_max: int = 8192
@@ -123,6 +130,10 @@ class Caller(Connection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        if refusal := certificate_refusal(self._caller_owner.identity, self.node, self.proven):
+            self._end_handshake(HandshakeRefused(f"at {self.address} {refusal}"))
+            self.abort()
+            return
         self._hello_s = self._loop.time()
         self.write(hello(self._caller_owner.identity, self.node))
         self.flush()
@@ -303,8 +314,10 @@ class Caller(Connection):
             self._sweep.cancel()
         if self._claim is not None:
             self._caller_owner.instances.leave(self._claim)
+        # With TLS 1.3, only the listener learns that it has refused a certificate, and why.
+        hint = "" if self.proven is None else "; its log says if it refuses this node's certificate"
         self._end_handshake(
-            PeerUnreachable(f"{self.node} at {self.address} hung up in the handshake")
+            PeerUnreachable(f"{self.node} at {self.address} hung up in the handshake{hint}")
         )
         self._caller_owner.lost(self)
         calls, self._calls = self._calls, {}

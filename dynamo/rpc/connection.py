@@ -13,6 +13,7 @@ from typing import cast
 from dynamo.errors import ProtocolError
 from dynamo.rpc.frames import Body, Decoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
+from dynamo.tls.names import proven_uri
 
 log = logging.getLogger(__name__)
 
@@ -101,6 +102,7 @@ class Connection(asyncio.Protocol):
     Attributes:
         lost: done when the transport is gone.
         address: the peer's address, for logs and errors.
+        proven: the name in the peer's certificate; None without TLS.
     """
 
     def __init__(
@@ -116,6 +118,7 @@ class Connection(asyncio.Protocol):
         self._outbox: list[bytes] = []
         self.lost: asyncio.Future[None] = loop.create_future()
         self.address = "?"
+        self.proven: str | None = None
 
     # -- for subclasses --
 
@@ -139,6 +142,7 @@ class Connection(asyncio.Protocol):
         peername = transport.get_extra_info("peername")
         if isinstance(peername, tuple) and len(peername) >= 2:
             self.address = f"{peername[0]}:{peername[1]}"
+        self.proven = proven_uri(transport)
         self._owner.opened(self)
         if self._ended or self._owner.closed:
             self.abort()

@@ -36,6 +36,7 @@ from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
+from dynamo.tls.names import node_uri
 
 HELLO_BYTES_MAX = 4096
 """The largest first frame of a connection, whose sender is not identified yet."""
@@ -47,6 +48,7 @@ So the hello took less than this, and a request appears younger than it is by le
 request has an effect later than its timeout plus this time after it was sent."""
 
 _SHOWN_CHARS = 120
+_SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
 
 
 class Gate(Protocol):
@@ -72,6 +74,7 @@ class Identity:
         record_of: returns the record that it has of a node.
         gate: judges other nodes.
         program: returns its version and levels.
+        requires_tls: it takes only nodes that have shown a certificate.
     """
 
     node_id: NodeId
@@ -82,6 +85,7 @@ class Identity:
     record_of: Callable[[NodeId], MemberRecord | None]
     gate: Gate
     program: Callable[[], Program] = Program
+    requires_tls: bool = False
 
     def last_start_of(self, node: NodeId) -> bytes:
         """The last start that this node knows of another; empty if unknown."""
@@ -126,8 +130,8 @@ def hello(me: Identity, wanted: NodeId) -> bytes:
     return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
-def judge(me: Identity, body: Body) -> Judgement:
-    """Decide whether to accept a hello.
+def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
+    """Decide whether to accept a hello. `proven` is the name in its certificate, if it has one.
 
     Raises:
         ProtocolError: not a hello of any version.
@@ -157,6 +161,11 @@ def judge(me: Identity, body: Body) -> Judgement:
             raise ProtocolError("a hello has nine parts")
     if not is_node_id(dialler) or not is_node_id(wanted):
         raise ProtocolError("a hello names two nodes")
+    # First, and without a node: one that is not proven changes nothing, and is told nothing.
+    if proven is None and me.requires_tls:
+        return Judgement(None, f"{wanted} takes only nodes with TLS: {_SET_TLS} on {dialler}", True)
+    if refusal := certificate_refusal(me, dialler, proven):
+        return Judgement(None, refusal, incompatible=True)
     node, theirs = NodeId(dialler), _standing_in(more)
     if cluster != me.cluster:
         refusal = f"{me.node_id} is of cluster {_shown(me.cluster)}, {node} of {_shown(cluster)}"
@@ -177,6 +186,13 @@ def judge(me: Identity, body: Body) -> Judgement:
     if node == me.node_id:
         return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
     return _admit(me, node, Process(start, _printable(address), _program_in(more), theirs))
+
+
+def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
+    """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
+    if proven in (None, node_uri(me.cluster, node)):
+        return ""
+    return f"the certificate of {_shown(proven or 'no node')} was shown in the name of {node}"
 
 
 def _admit(me: Identity, node: NodeId, process: Process) -> Judgement:

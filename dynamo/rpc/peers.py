@@ -9,6 +9,7 @@ outcomes reported here.
 import asyncio
 import logging
 import random
+import ssl
 from collections.abc import Callable, Iterable, Set
 from copy import copy
 from functools import partial
@@ -228,8 +229,12 @@ class Peers(CallerOwner):
             raise PeerUnreachable(text) from error
         except ConnectionRefusedError as error:
             raise PeerUnreachable(f"nobody listens for {node} at {address}") from error
+        except ssl.SSLCertVerificationError as error:
+            text = f"the certificate of {node} at {address} is refused: {error.verify_message}"
+            raise HandshakeRefused(f"{text}; all nodes need one of the same authority") from error
         except OSError as error:
-            raise PeerUnreachable(f"{node} at {address}: {error}") from error
+            why = str(error) or "it hung up; if this node uses TLS, the other needs certs_dir too"
+            raise PeerUnreachable(f"{node} at {address}: {why}") from error
         except BaseException:
             caller.abort()
             raise

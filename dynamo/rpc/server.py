@@ -179,7 +179,9 @@ class _PeerConnection(Connection):
     def handle_hello(self, body: Body) -> None:
         identity = self._server.identity
         now_s = self._loop.time()
-        node, refusal, incompatible, process, taken_at, standing = judge(identity, body)
+        node, refusal, incompatible, process, taken_at, standing = judge(
+            identity, body, self.proven
+        )
         last_start = b"" if node is None else identity.last_start_of(node)
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()

@@ -5,14 +5,18 @@ delays from a seed; framing, handshakes and calls run unchanged on both.
 """
 
 import asyncio
-import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
 from dynamo.core.ids import Address
-from dynamo.ports import bind_all
+from dynamo.listener import TLS_SHUTDOWN_S_MAX
+from dynamo.listener import Listener as PortListener
 from dynamo.rpc.names import Name
+from dynamo.tls.certificates import Certificates
+
+BACKLOG = 1024
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 
@@ -46,32 +50,39 @@ class Wire(Protocol):
 
 
 class TcpWire:
-    """The real network."""
+    """The real network. With certificates it takes TLS, and dials with it if told to."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, certificates: Certificates | None = None, *, dials_tls: bool = False
+    ) -> None:
         self._names: dict[str, Name] = {}
+        self._certificates = certificates
+        self._dials_tls = dials_tls
 
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
-        loop = asyncio.get_running_loop()
+        connect = partial(asyncio.get_running_loop().create_connection, factory)
+        if self._certificates and self._dials_tls:
+            context = self._certificates.contexts.to_peers
+            connect = partial(connect, ssl=context, ssl_shutdown_timeout=TLS_SHUTDOWN_S_MAX)
         *first, last = await self._names.setdefault(address.host, Name(address.host)).addresses()
         for host in first:
             with suppress(OSError):
-                await loop.create_connection(factory, host, address.port)
+                await connect(host, address.port)
                 return
-        await loop.create_connection(factory, last, address.port)
+        await connect(last, address.port)
 
     async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
-        loop = asyncio.get_running_loop()
-        ports = bind_all(await loop.getaddrinfo(*address, type=socket.SOCK_STREAM))
-        return _Servers([await loop.create_server(factory, sock=p, backlog=1024) for p in ports])
+        held = self._certificates
+        port = PortListener(factory, BACKLOG, (lambda: held.contexts.for_peers) if held else None)
+        await port.open(address)
+        return _PeerPort(port)
 
 
-class _Servers:
-    """A server for each address of a host."""
+class _PeerPort:
+    """A port whose waiting connections are dropped when it closes: their nodes dial again."""
 
-    def __init__(self, servers: list[asyncio.Server]) -> None:
-        self._servers = servers
+    def __init__(self, listener: PortListener) -> None:
+        self._listener = listener
 
     def close(self) -> None:
-        for server in self._servers:
-            server.close()
+        self._listener.abort()

@@ -94,7 +94,8 @@ class Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         reader = self._reader
         has_work = reader.requests or reader.unparsed or (self._is_busy and reader.arriving is None)
-        if has_work and not self._dispatcher.admission.is_closed:
+        # TLS has no half-closed connections.
+        if has_work and not (self._dispatcher.admission.is_closed or self._origin.is_encrypted):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
         return self._is_half_closed
@@ -295,7 +296,7 @@ class Connection(asyncio.Protocol):
         self._reader.close()
         if self._transport.is_closing():
             return
-        if self._is_half_closed:
+        if self._is_half_closed or self._origin.is_encrypted:  # TLS lingers by itself
             self._close()
         else:
             self._regulate_reading()

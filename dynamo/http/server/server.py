@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from dynamo.api.api import Api
-from dynamo.api.listener import Listener
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
 from dynamo.http.server.shedding import Shedding
+from dynamo.listener import Listener
 from dynamo.open_files import CLIENTS_MOST, Share
 from dynamo.ports import http_port
 
@@ -33,7 +33,7 @@ class HttpServer:
         self.dispatcher = Dispatcher(api, self._own_figures())
         self.connections = Clients(clients.connections_max)
         self._shedding = Shedding(self.dispatcher)
-        self._listener = Listener(self._connection, clients.backlog)
+        self._listener = Listener(self._connection, clients.backlog, api.tls)
 
     def _own_figures(self) -> tuple[Figure, ...]:
         return (

@@ -22,7 +22,7 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.rpc.caller import PeersLimits
-from dynamo.rpc.handshake import Identity
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
@@ -31,6 +31,9 @@ from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
 """A shorter silence can come from a busy machine or a pause of the interpreter."""
+
+TLS_S_MAX = 3.0
+"""What a dial with TLS may take longer."""
 
 HEARTBEATS_MISSED_MAX = 4
 """A process that missed more heartbeats loses its name to the next process that claims it."""
@@ -79,6 +82,7 @@ class Links(Part):
             record_of=view.membership.get,
             gate=gate,
             program=program,
+            requires_tls=config.requires_peer_tls,
         )
         self.instances = Instances(silence_s=self._silence_s(1))
         gate.on_change.append(
@@ -93,7 +97,10 @@ class Links(Part):
             on_outcome=self._on_outcome,
             on_connected=lambda node: self.heartbeats.on_connected(node),
             on_lost=lambda node: self.heartbeats.on_lost(node),
-            limits=PeersLimits(frame_bytes_max=frame_bytes_max),
+            limits=PeersLimits(
+                frame_bytes_max=frame_bytes_max,
+                dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if config.dials_with_tls else 0),
+            ),
         )
         self.server = Server(
             wire,
@@ -142,6 +149,11 @@ class Links(Part):
                 "peers_connected",
                 "peers with a connection from this node",
                 lambda: len(peers.connected),
+            ),
+            Gauge(
+                "unprotected",
+                "1 if other machines can reach a port that needs neither login nor certificate",
+                lambda: int(self._config.has_open_client_port or self._config.has_open_peer_port),
             ),
             Count("peer_dials", "attempts to connect to peers", lambda: peers.dials),
             Gauge(

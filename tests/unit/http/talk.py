@@ -90,9 +90,9 @@ async def connected(server):
 
 
 @asynccontextmanager
-async def serving(node, local_password="", **how):
+async def serving(node, local_password="", certificates=None, **how):
     """The HTTP interface of `node`, on a port of its own."""
-    api = Api(node, local_password=local_password)
+    api = Api(node, local_password=local_password, certificates=certificates)
     api.start()
     server = HttpServer(api, **how)
     await server.start()

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import uvloop
 
-from dynamo.api import listener
+from dynamo import listener
 from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import connected, serving
 

@@ -1,0 +1,62 @@
+"""`dynamo cert`: makes and renews the certificates of a cluster."""
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from dynamo.core.ids import is_node_id
+from dynamo.errors import ConfigError
+from dynamo.tls.authority import CA_KEY_FILE, Authority, host_name
+from dynamo.tls.names import CA_FILE
+
+
+@click.group()
+def cert() -> None:
+    """Make and renew certificates for TLS."""
+
+
+@cert.command(
+    epilog="""\b
+Examples:
+  dynamo cert create certs --cluster shop n1=10.0.0.1,db.example n2=10.0.0.2,db.example
+  dynamo cert create certs n3=10.0.0.3      # a further node
+  dynamo cert create certs                  # renew all"""
+)
+@click.option("--cluster", help="The [cluster] name in the settings; needed the first time.")
+@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("nodes", nargs=-1, metavar="[NODE[=HOST,...]]...")
+def create(cluster: str | None, directory: Path, nodes: Sequence[str]) -> None:
+    """Make or renew the certificates of nodes, and the cluster's authority if there is none.
+
+    Each node gets a folder in DIRECTORY: copy it to that node, and set certs_dir to it. A running
+    node takes up new files by itself. HOSTs are the names and addresses by which clients reach the
+    node, including that of a load balancer. A node without HOSTs keeps those that it has.
+    """
+    wanted = dict(map(_node, nodes))
+    if not (wanted or (directory / CA_FILE).exists()):
+        raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
+    try:
+        authority = Authority(directory, cluster, datetime.now(UTC))
+        for node, hosts in (wanted or {node: [] for node in authority.nodes()}).items():
+            named = hosts or authority.hosts_of(node)
+            until = authority.issue(node, named)
+            click.echo(
+                f"{directory / node}: for {', '.join([*named, 'localhost'])}, until {until:%F}"
+            )
+    except OSError as error:
+        raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
+    if authority.is_new:
+        click.echo(f"Give clients {directory / CA_FILE}.")
+        click.echo(f"Keep {directory / CA_KEY_FILE} off the nodes: whoever has it can add a node.")
+
+
+def _node(given: str) -> tuple[str, list[str]]:
+    node, equals, listed = given.partition("=")
+    if not is_node_id(node):
+        raise click.BadParameter(f"{node!r} is not the name of a node", param_hint="NODE")
+    hosts = listed.split(",") if equals else []
+    for host in hosts:
+        host_name(host)
+    return node, hosts

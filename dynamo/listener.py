@@ -1,0 +1,172 @@
+"""Accepts connections, plain or with TLS on one port.
+
+The event loop's own server does not do here. uvloop accepts one connection in each turn of the
+loop, which is a few dozen a second on an overloaded node: new clients would wait unanswered instead
+of being refused. And a closed server resets connections that it has not accepted, whose clients may
+have sent a write already. Nor does it say why a TLS handshake failed.
+
+A port with a certificate tells the two kinds apart by the first byte, so that clients and nodes can
+change to TLS one by one.
+"""
+
+import asyncio
+import errno
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from dynamo.core.ids import Address
+from dynamo.core.users.rates import Rates
+from dynamo.ports import bind_all
+
+log = logging.getLogger(__name__)
+
+AT_ONCE_MAX: Final = 256
+"""Connections accepted in one turn of the loop."""
+
+PAUSE_S = 1.0
+"""How long none is accepted after the system had no files or no memory for one."""
+
+FIRST_BYTE_S = 3.0
+"""TLS speaks at once, so a connection that is silent for this long is a plain one."""
+
+TLS_HANDSHAKE_S_MAX = 5.0
+TLS_SHUTDOWN_S_MAX: Final = 1.0
+
+_TLS_HANDSHAKE: Final = b"\x16"
+_LOG_PAUSE_S: Final = 60.0
+
+_EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+
+
+class Listener:
+    """Listens, and gives each connection a protocol.
+
+    Attributes:
+        sockets: one for each address of the host.
+    """
+
+    def __init__(
+        self,
+        protocol: Callable[[], asyncio.Protocol],
+        backlog: int,
+        tls: Callable[[], ssl.SSLContext | None] | None = None,
+    ) -> None:
+        """`tls` returns the context for the next connection; None for a port without TLS."""
+        self.sockets: list[socket.socket] = []
+        self._protocol = protocol
+        self._backlog = backlog
+        # A connection that is turned away keeps its file for up to four turns.
+        self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
+        self._loop = asyncio.get_running_loop()
+        self._adopting: set[asyncio.Task[None]] = set()
+        self._tls = tls
+        self._silent: set[asyncio.Event] = set()
+        self._logged = Rates(_LOG_PAUSE_S)
+
+    async def open(self, address: Address) -> None:
+        """Listen on all addresses of the host that this machine has.
+
+        Raises:
+            OSError: one is taken, or there is none.
+        """
+        found = await self._loop.getaddrinfo(
+            address.host or None, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
+        self.sockets = bind_all(found)
+        for port in self.sockets:
+            port.listen(self._backlog)
+            port.setblocking(False)
+            self._watch(port)
+
+    async def close(self) -> None:
+        """Accept the connections that wait, and no others. Returns when all have their protocol."""
+        while self.sockets:
+            with self.sockets.pop() as port:
+                self._loop.remove_reader(port.fileno())
+                self._accept(port, self._backlog + 1)
+        for spoke in self._silent:
+            spoke.set()
+        if self._adopting:
+            await asyncio.wait(self._adopting)
+
+    def abort(self) -> None:
+        """Stop listening, and drop the connections that have no protocol yet."""
+        while self.sockets:
+            with self.sockets.pop() as port:
+                self._loop.remove_reader(port.fileno())
+        for task in self._adopting:
+            task.cancel()
+
+    def _watch(self, port: socket.socket) -> None:
+        if port in self.sockets:
+            self._loop.add_reader(port.fileno(), self._accept, port, self._at_once_max)
+
+    def _accept(self, port: socket.socket, count_max: int) -> None:
+        for _ in range(count_max):
+            try:
+                client, (host, *_) = port.accept()
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if error.errno not in _EXHAUSTED:  # that connection is broken already
+                    continue
+                log.warning("cannot accept clients", extra={"reason": error.strerror})
+                self._loop.remove_reader(port.fileno())
+                self._loop.call_later(PAUSE_S, self._watch, port)
+                return
+            if self._tls is not None and len(self._adopting) > self._backlog:
+                client.close()  # so many are silent or shaking hands that files would run out
+                continue
+            task = self._loop.create_task(self._adopt(client, host))
+            task.add_done_callback(partial(_close_if_cancelled, client))
+            self._adopting.add(task)
+            task.add_done_callback(self._adopting.discard)
+
+    async def _adopt(self, client: socket.socket, host: str) -> None:
+        try:
+            client.setblocking(False)
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self._tls is None or await self._first_byte(client) != _TLS_HANDSHAKE:
+                await self._loop.connect_accepted_socket(self._protocol, client)
+            else:
+                await self._loop.connect_accepted_socket(
+                    self._protocol,
+                    client,
+                    ssl=self._tls(),
+                    ssl_handshake_timeout=TLS_HANDSHAKE_S_MAX,
+                    ssl_shutdown_timeout=TLS_SHUTDOWN_S_MAX,
+                )
+        except OSError as error:  # the client has gone, or one side refused the other
+            client.close()
+            if isinstance(error, ssl.SSLError) and not self._logged.take(
+                host, 1, self._loop.time()
+            ):
+                why = getattr(error, "verify_message", "") or error.reason or error.strerror
+                log.warning("a TLS handshake failed", extra={"address": host, "reason": why})
+
+    async def _first_byte(self, client: socket.socket) -> bytes:
+        """The first byte, which stays unread; empty if none comes."""
+        spoke = asyncio.Event()
+        self._silent.add(spoke)
+        self._loop.add_reader(client.fileno(), spoke.set)
+        try:
+            async with asyncio.timeout(FIRST_BYTE_S if self.sockets else 0):
+                await spoke.wait()
+        except TimeoutError:
+            pass  # a byte may have come while this process was paused
+        finally:
+            self._loop.remove_reader(client.fileno())
+            self._silent.discard(spoke)
+        try:
+            return client.recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            return b""
+
+
+def _close_if_cancelled(client: socket.socket, task: asyncio.Task[None]) -> None:
+    if task.cancelled():
+        client.close()

@@ -1,0 +1,1 @@
+"""TLS: the cluster's certificate authority, and the certificates that a node runs with."""

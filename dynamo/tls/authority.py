@@ -1,0 +1,228 @@
+"""The certificate authority of one cluster: a directory from which nodes get their certificates.
+
+certs/
+  ca.key      the authority's key; it stays off the nodes
+  ca.pem      its certificate, for clients
+  n1/         the `certs_dir` of n1: ca.pem and node.pem
+"""
+
+import ipaddress
+import os
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from dynamo.errors import ConfigError
+from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
+
+CA_KEY_FILE: Final = "ca.key"
+
+NODE_LIFE: Final = timedelta(days=800)
+"""Apple's systems refuse server certificates that are valid for more than 825 days."""
+
+CA_LIFE: Final = timedelta(days=3650)
+
+_GRACE: Final = timedelta(days=1)  # for clocks that are behind
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+_PEM: Final = serialization.Encoding.PEM
+
+
+class Authority:
+    """Issues the certificates of one cluster. Methods raise `ConfigError` and `OSError`.
+
+    Attributes:
+        cluster: its name.
+        is_new: the authority was made just now.
+    """
+
+    def __init__(self, directory: Path, cluster: str | None, now: datetime) -> None:
+        """Open the authority in a directory, or make it. `cluster` may be None if it exists."""
+        self._directory = directory
+        self._now = now
+        self.is_new = not (directory / CA_FILE).exists()
+        if self.is_new:
+            self.cluster = _checked_cluster(cluster)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not (directory / CA_KEY_FILE).exists():
+                _write(directory / CA_KEY_FILE, _pem(_new_key()), mode=0o600)
+        else:
+            self._certificate = _read_certificate(directory / CA_FILE)
+            self.cluster = _cluster_in(self._certificate, directory)
+            if cluster not in (None, self.cluster):
+                raise ConfigError(
+                    f"{directory} is of the cluster {self.cluster!r}, not {cluster!r}"
+                )
+        self._key = _read_key(directory / CA_KEY_FILE)
+        # With the same key and name, so nodes that have either certificate accept each other.
+        if self.is_new or self._certificate.not_valid_after_utc < now + NODE_LIFE:
+            self._certificate = self._own_certificate()
+            _write(directory / CA_FILE, self._certificate.public_bytes(_PEM), mode=0o644)
+
+    def nodes(self) -> list[str]:
+        """The nodes that have a certificate here."""
+        return sorted(path.parent.name for path in self._directory.glob(f"*/{NODE_FILE}"))
+
+    def hosts_of(self, node: str) -> list[str]:
+        """The hosts in the certificate that a node has here, besides loopback."""
+        path = self._directory / node / NODE_FILE
+        if not path.exists():
+            return []
+        names = (
+            _read_certificate(path)
+            .extensions.get_extension_for_class(x509.SubjectAlternativeName)
+            .value
+        )
+        hosts = [
+            *names.get_values_for_type(x509.DNSName),
+            *map(str, names.get_values_for_type(x509.IPAddress)),
+        ]
+        return [host for host in hosts if host not in _LOOPBACK]
+
+    def issue(self, node: str, hosts: Sequence[str]) -> datetime:
+        """Write a new key and certificate for a node that clients reach at these hosts.
+
+        Returns when the certificate expires.
+        """
+        key = _new_key()
+        names = [*map(host_name, dict.fromkeys([*hosts, *_LOOPBACK]))]
+        uri = x509.UniformResourceIdentifier(node_uri(self.cluster, node))
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        certificate = (
+            self._builder(self._name(node), key, NODE_LIFE, is_authority=False)
+            .add_extension(x509.SubjectAlternativeName([uri, *names]), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .sign(self._key, hashes.SHA256())
+        )
+        home = self._directory / node
+        home.mkdir(mode=0o700, exist_ok=True)
+        _write(home / CA_FILE, self._certificate.public_bytes(_PEM), mode=0o644)
+        _write(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM), mode=0o600)
+        return certificate.not_valid_after_utc
+
+    def _own_certificate(self) -> x509.Certificate:
+        builder = self._builder(self._issuer, self._key, CA_LIFE, is_authority=True)
+        return builder.sign(self._key, hashes.SHA256())
+
+    @property
+    def _issuer(self) -> x509.Name:
+        return self._name("dynamo certificate authority")
+
+    def _name(self, common_name: str) -> x509.Name:
+        return x509.Name(
+            [
+                x509.NameAttribute(NameOID.ORGANIZATION_NAME, self.cluster),
+                x509.NameAttribute(NameOID.COMMON_NAME, common_name),
+            ]
+        )
+
+    def _builder(
+        self,
+        name: x509.Name,
+        key: ec.EllipticCurvePrivateKey,
+        life: timedelta,
+        *,
+        is_authority: bool,
+    ) -> x509.CertificateBuilder:
+        """What both kinds of certificate have; Python 3.13 refuses one that lacks any of it."""
+        usage = x509.KeyUsage(
+            digital_signature=True,
+            key_cert_sign=is_authority,
+            crl_sign=is_authority,
+            content_commitment=False,
+            key_encipherment=False,
+            data_encipherment=False,
+            key_agreement=False,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        return (
+            x509.CertificateBuilder()
+            .subject_name(name)
+            .issuer_name(self._issuer)
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(self._now - _GRACE)
+            .not_valid_after(self._now + life)
+            .add_extension(x509.BasicConstraints(is_authority, 0 if is_authority else None), True)
+            .add_extension(usage, critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
+            .add_extension(signer, critical=False)
+        )
+
+
+def host_name(host: str) -> x509.GeneralName:
+    """A host as a certificate names it.
+
+    Raises:
+        ConfigError: it is neither an IP address nor a host name.
+    """
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        pass
+    try:
+        name = host.encode("idna").decode()
+    except UnicodeError:
+        name = ""
+    if not name or not all(char.isalnum() or char in "-._*" for char in name):
+        raise ConfigError(f"{host!r} is no host name or IP address; leave out scheme and port")
+    return x509.DNSName(name)
+
+
+def _checked_cluster(cluster: str | None) -> str:
+    if not cluster or len(cluster.encode("utf-8", "replace")) > 64 or not cluster.isprintable():
+        raise ConfigError("a new authority needs --cluster, the [cluster] name of up to 64 bytes")
+    return cluster
+
+
+def _cluster_in(certificate: x509.Certificate, directory: Path) -> str:
+    names = certificate.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
+    if not names or not (directory / CA_KEY_FILE).exists():
+        raise ConfigError(
+            f"{directory} has no authority with its {CA_KEY_FILE}: name the directory in which"
+            " the certificates were first made, not that of a node"
+        )
+    return str(names[0].value)
+
+
+def _new_key() -> ec.EllipticCurvePrivateKey:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+
+
+def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    try:
+        key = serialization.load_pem_private_key(path.read_bytes(), None)
+    except (ValueError, TypeError) as error:
+        raise ConfigError(f"{path} is damaged or encrypted: restore it") from error
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise ConfigError(f"{path} was not made by `dynamo cert create`")
+    return key
+
+
+def _read_certificate(path: Path) -> x509.Certificate:
+    try:
+        return x509.load_pem_x509_certificate(path.read_bytes())
+    except ValueError as error:
+        raise ConfigError(f"{path} is damaged: restore it, or remove it") from error
+
+
+def _write(path: Path, content: bytes, *, mode: int) -> None:
+    """Replace a file at once: a running node may be reading it."""
+    new = path.with_suffix(".new")
+    new.unlink(missing_ok=True)
+    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(path)

@@ -1,0 +1,32 @@
+"""The files of a node's certificate, and the name by which that certificate proves the node.
+
+Nodes are dialled by id, also through proxies, so a peer is checked by this name and never by its
+address.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+CA_FILE: Final = "ca.pem"
+NODE_FILE: Final = "node.pem"
+"""Key and certificate in one file, so that a renewal replaces both at once."""
+
+
+def node_uri(cluster: str, node: str) -> str:
+    """The name of a node in its certificate."""
+    return f"dynamo://{quote(cluster, safe='')}/{node}"
+
+
+def uri_in(certificate: Mapping[str, Any]) -> str:
+    """The name of a node in a certificate as `ssl` shows it; "" if it has none."""
+    names = certificate.get("subjectAltName", ())
+    return next((name for kind, name in names if kind == "URI"), "")
+
+
+def proven_uri(transport: asyncio.BaseTransport) -> str | None:
+    """The name that the other end of a connection has proven; None without TLS."""
+    if transport.get_extra_info("ssl_object") is None:
+        return None
+    return uri_in(transport.get_extra_info("peercert") or {})

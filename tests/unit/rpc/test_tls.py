@@ -1,0 +1,101 @@
+"""Only a node with its own certificate of the cluster's authority is talked to."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.ids import Address
+from dynamo.errors import PeerError
+from dynamo.rpc.instances import Instances
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.server import Server
+from dynamo.rpc.wire import TcpWire
+from tests.cluster.harness import free_base_port
+from tests.unit.rpc.harness import N2, SILENCE_S, answer_done, identity, peering, until
+from tests.unit.tls.certs import issued, loaded
+
+PUT = ReplicaPut(b"k", b"a value that nobody may see", "")
+
+
+@asynccontextmanager
+async def listening(certificates, *, requires_tls=True):
+    me, address = (
+        replace(identity(N2), requires_tls=requires_tls),
+        Address("127.0.0.1", free_base_port(1)),
+    )
+    server = Server(TcpWire(certificates), me, Instances(SILENCE_S), answer_done)
+    await server.start(address)
+    try:
+        yield server, address
+    finally:
+        await server.close()
+
+
+async def put(address, certificates):
+    wire = TcpWire(certificates, dials_tls=certificates is not None)
+    async with peering({N2: address}, wire=wire) as peers:
+        return await peers.call(N2, PUT, 5.0)
+
+
+@pytest.mark.parametrize("with_tls", [False, True])
+async def test_a_port_takes_both_kinds_until_it_requires_tls_which_hides_values(tmp_path, with_tls):
+    captured, relays = bytearray(), []
+
+    async def copy(reader, writer):
+        while data := await reader.read(65536):
+            captured.extend(data)
+            writer.write(data)
+        writer.close()
+
+    async def relay(reader, writer):
+        relays.append(asyncio.current_task())
+        from_there, there = await asyncio.open_connection(*address)
+        await asyncio.gather(copy(reader, there), copy(from_there, writer), return_exceptions=True)
+        there.close(), writer.close()
+
+    async with (
+        listening(loaded(issued(tmp_path, "n2")), requires_tls=False) as (_, address),
+        await asyncio.start_server(relay, "127.0.0.1") as tap,
+    ):
+        mine = loaded(issued(tmp_path, "n1")) if with_tls else None
+        assert await put(Address(*tap.sockets[0].getsockname()), mine) == Done()
+        await asyncio.wait(relays)
+    assert (PUT.state in captured) != with_tls
+
+
+@pytest.mark.parametrize("who", ["no certificate", "another authority", "another node"])
+async def test_a_dialler_that_cannot_prove_its_name_is_refused_and_logged_once(
+    tmp_path, caplog, who
+):
+    theirs = loaded(issued(tmp_path / "certs", "n2"))
+    mine = loaded(issued(tmp_path / "certs", "n3")) if who == "another node" else None
+    if who == "another authority":  # it trusts the listener, so only the listener can refuse
+        mine = loaded(issued(tmp_path / "other", "n1"))
+        mine.contexts.to_peers.load_verify_locations(tmp_path / "certs/ca.pem")
+
+    def logged():
+        said = [one for one in caplog.records if getattr(one, "peer", "") != "n2"]
+        return [one.name for one in said if "handshake" in one.getMessage()]
+
+    async with listening(theirs) as (server, address):
+        for _ in range(3):
+            with pytest.raises(PeerError, match=r"TLS|certificate") as refused:
+                await put(address, mine)
+            assert refused.value.definite
+        await until(logged)
+        assert (server.requests_in, len(logged())) == (0, 1)
+
+
+@pytest.mark.parametrize("who", ["no certificate", "another authority", "another node"])
+async def test_a_listener_that_cannot_prove_its_name_is_sent_nothing(tmp_path, who):
+    mine = loaded(issued(tmp_path / "certs", "n1"))
+    directory, node = ("other", "n2") if who == "another authority" else ("certs", "n3")
+    theirs = None if who == "no certificate" else loaded(issued(tmp_path / directory, node))
+    async with listening(theirs, requires_tls=False) as (server, address):
+        with pytest.raises(PeerError):
+            await put(address, mine)
+        assert server.requests_in == server.refused == 0
+        assert not server.instances.nodes()

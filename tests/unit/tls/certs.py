@@ -1,0 +1,21 @@
+"""Certificates for tests."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from dynamo.config import NodeConfig
+from dynamo.tls.authority import Authority
+from dynamo.tls.certificates import Certificates
+
+
+def issued(directory, node, *, cluster="books", days_ago=0, hosts=()):
+    """The folder of a node, from the authority in a directory."""
+    Authority(directory, cluster, datetime.now(UTC) - timedelta(days=days_ago)).issue(node, hosts)
+    return directory / node
+
+
+def loaded(folder, node=None, *, cluster="books", **settings):
+    config = NodeConfig(
+        node_id=node or folder.name, data_dir=Path("x"), certs_dir=str(folder), **settings
+    )
+    return Certificates(config, cluster)

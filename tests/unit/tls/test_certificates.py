@@ -1,0 +1,159 @@
+"""A node runs only with certificates that work, and takes up new ones without a restart."""
+
+import asyncio
+import ssl
+import stat
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.advice import about_open_ports
+from dynamo.cli import main
+from dynamo.config import NodeConfig
+from dynamo.core.figures import named
+from dynamo.errors import ConfigError
+from dynamo.settings import load
+from dynamo.tls.authority import CA_LIFE, NODE_LIFE
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+from tests.unit.tls.certs import issued, loaded
+
+
+def create(*words):
+    return CliRunner().invoke(main, ["cert", "create", *map(str, words)], catch_exceptions=False)
+
+
+def test_the_command_makes_private_keys_and_renews_with_the_same_hosts(tmp_path):
+    assert create(tmp_path, "--cluster", "books", "n1=10.0.0.1,db.example", "n2").exit_code == 0
+    before = (tmp_path / "n1/node.pem").read_bytes()
+    renewed = create(tmp_path)
+    assert "db.example, 10.0.0.1" in renewed.output
+    assert (tmp_path / "n1/node.pem").read_bytes() != before
+    for key in ("ca.key", "n1/node.pem"):
+        assert stat.S_IMODE((tmp_path / key).stat().st_mode) == 0o600
+    assert sorted(path.name for path in (tmp_path / "n2").iterdir()) == ["ca.pem", "node.pem"]
+    loaded(tmp_path / "n2")
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("new n1", "--cluster"),
+        ("new --cluster c", "name the nodes"),
+        ("new --cluster c ../n1", "name of a node"),
+        ("new --cluster c n1=host:8098", "port"),
+        ("new --cluster c n1=", "host name"),
+        ("made --cluster other n1", "books"),
+        ("made/n1 n2", "ca.key"),
+    ],
+)
+def test_a_mistake_in_the_command_is_named_and_makes_nothing(tmp_path, line, cause):
+    issued(tmp_path / "made", "n1")
+    directory, *words = line.split()
+    done = create(tmp_path / directory, *words)
+    assert done.exit_code
+    assert cause in done.output
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(
+    ("how", "cause"),
+    [
+        ({"days_ago": NODE_LIFE.days + 1}, "expired"),
+        ({"days_ago": -2}, "not yet valid"),
+        ({"cluster": "other"}, "dynamo://other/n1"),
+    ],
+)
+def test_a_node_does_not_start_with_a_certificate_that_peers_would_refuse(tmp_path, how, cause):
+    with pytest.raises(ConfigError, match=cause):
+        loaded(issued(tmp_path, "n1", **how))
+
+
+@pytest.mark.parametrize("damage", ["half", "missing", "of n2", "other authority"])
+def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_come(tmp_path, damage):
+    file = issued(tmp_path / "certs", "n1", days_ago=790) / "node.pem"
+    certificates = loaded(file.parent)
+    before = certificates.contexts
+    match damage:
+        case "half":
+            file.write_bytes(file.read_bytes()[:500])
+        case "missing":
+            file.unlink()
+        case "of n2":
+            (issued(tmp_path / "certs", "n2") / "node.pem").replace(file)
+        case "other authority":
+            (issued(tmp_path / "other", "n1") / "node.pem").replace(file)
+    certificates.look()
+    figures = named(certificates.figures())
+    assert certificates.contexts is before
+    assert (
+        figures["certificate_files_refused"],
+        round(figures["certificate_expires_seconds"] / 86400),
+    ) == (1, 10)
+    issued(tmp_path / "certs", "n1")
+    certificates.look()
+    figures = named(certificates.figures())
+    assert (
+        figures["certificate_files_refused"],
+        round(figures["certificate_expires_seconds"] / 86400),
+    ) == (0, 800)
+
+
+def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(tmp_path):
+    issued(tmp_path, "n1", days_ago=CA_LIFE.days - 100)
+    old_authority = (tmp_path / "ca.pem").read_bytes()
+    folder = issued(tmp_path, "n2")
+    assert named(loaded(folder).figures())["certificate_expires_seconds"] > 799 * 86400
+    (folder / "ca.pem").write_bytes(old_authority)
+    assert named(loaded(folder).figures())["certificate_expires_seconds"] < 101 * 86400
+
+
+@pytest.mark.parametrize(
+    ("lines", "cause"),
+    [
+        ('peer_tls = "offer"', "needs certs_dir"),
+        ('logins = "required"\nrpc_host = "10.0.0.1"', "pose as a node"),
+        ('certs_dir = "data/certs"', "backups"),
+    ],
+)
+def test_settings_that_would_protect_nothing_are_refused(tmp_path, lines, cause):
+    (tmp_path / "n.toml").write_text(f'[node]\nnode_id = "n1"\ndata_dir = "data"\n{lines}')
+    with pytest.raises(ConfigError, match=cause):
+        load(tmp_path / "n.toml")
+
+
+async def test_the_port_for_clients_takes_tls_and_plain_connections(tmp_path, caplog):
+    folder = issued(tmp_path / "certs", "n1", hosts=["db.example"])
+
+    async def ping(port, authority, name="db.example"):
+        context = ssl.create_default_context(cafile=authority / "ca.pem") if authority else None
+        how = {"ssl": context, "server_hostname": name} if context else {}
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, **how)
+        writer.write(b"GET /ping HTTP/1.0\r\n\r\n")
+        answer = await reader.read()
+        writer.close()
+        await writer.wait_closed()
+        return answer[9:12]
+
+    async with running() as node, serving(node, certificates=loaded(folder)) as server:
+        _, silent = await asyncio.open_connection("127.0.0.1", server.port)
+        assert [await ping(server.port, authority) for authority in (folder, None)] == [b"200"] * 2
+        for authority, name in ((issued(tmp_path / "other", "n1"), "db.example"), (folder, "x")):
+            with pytest.raises(ssl.SSLCertVerificationError):
+                await ping(server.port, authority, name)
+        silent.close()
+
+
+@pytest.mark.parametrize(
+    ("settings", "open_ports"),
+    [
+        ({}, []),
+        ({"http_host": "10.0.0.1", "logins": "trial"}, [8098]),
+        ({"rpc_host": "10.0.0.1", "certs_dir": "c", "peer_tls": "offer"}, [9098]),
+        ({"http_host": "db", "rpc_host": "db", "logins": "required", "certs_dir": "c"}, []),
+    ],
+)
+def test_each_port_that_is_open_to_other_machines_is_named(settings, open_ports):
+    said = " ".join(about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings)))
+    assert [port for port in (8098, 9098) if f":{port} " in said] == open_ports
