@@ -13,6 +13,7 @@ class Arriving:
 
     def __init__(self, announced):
         self.content = self
+        self.headers = {}
         self.content_length = announced
         self.wanted = asyncio.Event()
         self.pieces = asyncio.Queue()
