@@ -13,7 +13,7 @@ from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
-from tests.simulation.support.copies import holders
+from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.links import Cut
 from tests.simulation.support.reshaping import changed, left_behind
 from tests.simulation.support.scenario import in_world
@@ -95,6 +95,23 @@ def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
 
     no_hints = replace(THREE.settings, hinted_handoff=False)
     in_world(1, replace(THREE, settings=no_hints), scenario, excused=FULL_DISK)
+
+
+def test_a_move_ends_although_refused_writes_keep_the_trees_of_full_nodes_from_loading():
+    async def scenario(world):
+        await world.start_all()
+        await write(world, KEYS)
+        for node in world.running():
+            node.stores.trees.load_page = lambda *_: False
+            node.stores.trees.unload(range(THREE.partitions))
+        await world.start(world.add_machine())
+        await world.all_well(within_s=10)
+        assert all(
+            "n4" in holders(world, k) for k in KEYS if "n4" in primaries(world.node("n4"), k)
+        )
+
+    no_repair = replace(THREE.settings, anti_entropy=False)
+    in_world(1, replace(THREE, settings=no_repair), scenario)
 
 
 def test_a_join_that_nobody_can_store_a_vote_for_names_the_disk():

@@ -61,6 +61,7 @@ class Orphans(Part):
         self._counters = counters
         self._call_timeout_s = call_timeout_s
         self._clock_s = clock_s
+        self._refusal = ""
         self._aged_epoch = 1
         self._ageing: deque[tuple[float, int]] = deque()  # until when, and which epoch
         view.on_placement.append(lambda: self._ageing.append((clock_s() + keep_s, view.ring.epoch)))
@@ -89,7 +90,7 @@ class Orphans(Part):
         await asyncio.sleep(CHECK_S)
         while self._ageing and self._ageing[0][0] <= self._clock_s():
             _, self._aged_epoch = self._ageing.popleft()
-        obstacle = ""
+        obstacle = self._refusal = ""
         for partition, n in self.found():
             try:
                 await self._drop_all(partition, n)
@@ -97,7 +98,7 @@ class Orphans(Part):
                 obstacle = f"cannot hand over partition {partition}: {error}"
                 log.debug("orphans are kept", extra={"reason": obstacle})
         if not obstacle and (left := [p for p, n in self.found() if self._is_due(p, n)]):
-            obstacle = f"holds keys of partition {left[0]} that are damaged, or are refused"
+            obstacle = self._refusal or f"holds damaged keys of partition {left[0]}"
         self.obstacle = obstacle
 
     def found(self) -> list[tuple[int, int]]:
@@ -189,6 +190,7 @@ class Orphans(Part):
         except (PeerError, Overloaded):
             raise
         except DynamoError as error:  # this key must not hold up the others
+            self._refusal = f"cannot hand over a key to {node}: {error}"
             log.debug("an orphan was refused", extra={"peer": node, "reason": str(error)})
             return False
         return state is not None
