@@ -52,14 +52,15 @@ class PartitionCopier:
         return await self._pulling.pull(source, lacking), page.last
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
-        trees, root = self._trees.trees_of(partition), root_of(self._trees, partition)
+        trees = self._trees.trees_of(partition)
+        root = root_of(self._trees, partition) if trees else 0  # as if empty: all is listed
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
         if len(page.keys) != len(page.digests):
             raise ProtocolError("not a page of keys")
         if page.last and page.last <= after:
             raise ProtocolError("a page does not continue the one before")
-        if trees and not after:
+        if trees and not after and not page.keys:
             # The root counts changes that are not durable yet. If one fails, the trees are dropped.
             await committed(self._trees.barrier)
             if self._trees.trees_of(partition) is not trees:

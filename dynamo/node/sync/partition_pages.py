@@ -37,9 +37,13 @@ class Inventory(Part):
             except DynamoError as failure:
                 asked.respond(failure)
 
+        if not self._trees.complete:
+            raise NotReady("the index of the hash trees is being made")
+        # Each write that a full disk refuses unloads trees, so the list must not wait for them.
+        is_loaded = self._trees.trees_of(request.partition) is not None
         if request.after:
             respond(None)
-        elif root_of(self._trees, request.partition) == request.root:
+        elif is_loaded and root_of(self._trees, request.partition) == request.root:
             asked.respond(PartitionPage([], [], b"", 0))
         else:
             # Writes that were accepted before the move are in the trees, but not in the index yet.
