@@ -56,7 +56,7 @@ def _draw_no_constants_from_modules(config):
 
     The examples of a test would depend on which other tests are collected.
     """
-    if hasattr(providers, "_get_local_constants"):  # early releases draw none
+    if hasattr(providers, "_get_local_constants"):  # private, so a release may drop it
         patch = pytest.MonkeyPatch()
         patch.setattr(providers, "_get_local_constants", lambda: providers._local_constants)
         config.add_cleanup(patch.undo)
