@@ -52,7 +52,9 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
             Tone.WARN,
             f"{SAFE}, with less in reserve",
             f"{said} {_between(fewest, most)} of {n} replicas{end}",
-            "No. The next failure makes requests fail." if is_last else "Yes, until more fails.",
+            "No. The next failure makes requests fail."
+            if is_last
+            else "Yes, with less in reserve.",
             to_do,
             presses=is_last,
         )

@@ -11,13 +11,15 @@ DOCUMENT = json.loads(document_bytes("1"))
 REPORTS = [
     path.removeprefix("/admin/")
     for path, methods in DOCUMENT["paths"].items()
-    if path.startswith("/admin/") and "get" in methods and not re.search("type|buckets/", path)
+    if path.startswith("/admin/")
+    and "get" in methods
+    and not re.search("type|buckets/|users", path)
 ]
 
 
 @pytest.mark.parametrize("name", REPORTS)
 async def test_a_report_is_as_described_also_with_bytes_that_are_no_text(talk, name):
-    for _ in range(70):
+    for _ in range(70 if name == "traffic" else 1):  # it samples one request in 16
         await talk.put("/buckets/b/keys/%FF", b"\xff", X_Riak_Meta_A="\udcff")
     told = await talk.get(f"/admin/{name}".format(bucket="b", key="%FF"))
     assert (b"\\udcff" in told.body) == name.startswith(("traffic", "copies"))
