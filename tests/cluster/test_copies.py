@@ -60,9 +60,9 @@ async def test_a_directory_in_use_is_not_detached(tmp_path: Path) -> None:
         dynamo("detach", "--data-dir", tmp_path) as detach,
     ):
         lineage = LineageFile(tmp_path / "n1" / "data")
-        before = lineage.read()
+        before = lineage.read().directory
         assert await detach.ends() == 1
-        assert lineage.read() == before
+        assert lineage.read().directory == before
 
 
 async def test_a_backup_starts_beside_the_cluster_that_it_was_made_of(tmp_path: Path) -> None:

@@ -92,10 +92,10 @@ class Accidents:
             await self._replace_refused_disk()
 
     def wrongs(self):
-        """Honest nodes that were shut out, and a snapshot that was not."""
+        """Honest nodes that were shut out, a snapshot that was not, and false alarms."""
         world, loser = self._world, self._loser
-        found = [f"{m.name}: {shut_out(m)}" for m in world.machines.values() if shut_out(m)]
-        found = [text for text in found if not (loser and text.startswith(f"{loser.name}:"))]
+        found = [shut_out(m) for m in world.machines.values() if m is not loser and shut_out(m)]
+        found += [f"{node.view.me} has rivals" for node in world.running() if node.gate.rivals]
         if loser and loser.serving and loser.lineage is self._restored:
             found.append(f"{loser.name} serves on a snapshot")
         return found
