@@ -149,6 +149,8 @@ class Accidents:
         """What half of the others do not know to be old cannot be told from a crash."""
         loser, snapshot = self._loser, snapshot_of(self._loser)
         lineage = snapshot[1].read()
+        if lineage is None:
+            return False
 
         def is_known_as_old():
             others = [self._world.machines[n] for n in self._world.names if n != loser.name]

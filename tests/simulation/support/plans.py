@@ -90,8 +90,12 @@ class Plan:
 
     @property
     def losses_are_noticed(self) -> bool:
-        """Whether a node that has lost data knows it at once, so that strict reads miss nothing."""
-        return {"tail", "rot", *ROLLBACKS}.isdisjoint([*self.troubles.kinds, *self.accidents])
+        """Whether a node that has lost data knows it at once, so that strict reads miss nothing.
+
+        The founder does not, if it is cut off: it takes its empty disk for a new cluster.
+        """
+        unnoticed = {"tail", "rot", *ROLLBACKS, *(["wipe"] if self.troubles.loser == "n1" else [])}
+        return unnoticed.isdisjoint([*self.troubles.kinds, *self.accidents])
 
 
 def draw(seed: int) -> Plan:
@@ -100,10 +104,10 @@ def draw(seed: int) -> Plan:
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()
-        if choice < 0.7 and set(LOSSES) & set(plan.troubles.kinds):
+        if choice < 0.6 and set(LOSSES) & set(plan.troubles.kinds):
             kinds = ["wipe" if kind in LOSSES else kind for kind in plan.troubles.kinds]
             plan = replace(plan, troubles=replace(plan.troubles, kinds=kinds))
-        if choice < 0.4:
+        if choice < 0.3:
             accidents += rng.sample(ROLLBACKS, rng.randint(1, 2))
     # An empty disk joins whichever cluster reaches it first.
     elif {"join", "abort"}.isdisjoint(plan.reshapes.kinds) and rng.random() < 0.3:
