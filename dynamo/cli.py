@@ -178,6 +178,7 @@ def up(nodes: int | None, base_port: int, data_dir: Path, fresh: bool, config: P
         base_port=base_port,
         fresh=fresh,
         shared=None if config is None else load_shared(config),
+        serves_redis=True,
     )
     raise SystemExit(asyncio.run(run_up(cluster, _console(fitted=True))))
 

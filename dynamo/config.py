@@ -76,6 +76,9 @@ _HostNames = Annotated[
 _Port = Annotated[
     int, msgspec.Meta(ge=1, le=65535, description="a port, a whole number from 1 to 65535")
 ]
+_OptionalPort = Annotated[
+    int, msgspec.Meta(ge=0, le=65535, description="a port from 1 to 65535, or 0 for none")
+]
 _Weight = Annotated[int, msgspec.Meta(ge=1, le=1000, description="a whole number from 1 to 1000")]
 _Bytes = Annotated[
     int,
@@ -236,6 +239,7 @@ class NodeConfig:
             besides addresses, `localhost`, `http_host` and `advertise_host`. Requests with other
             names are refused, because a web page may have sent them: its own name can be made to
             resolve to this machine (DNS rebinding).
+        redis_port: port of `http_host` on which it listens for Redis clients; 0 for none.
         rpc_host: host on which it listens for other nodes.
         rpc_port: port on which it listens for other nodes.
         advertise_host: host at which other nodes and clients can reach it; "" for `rpc_host` and
@@ -307,6 +311,7 @@ class NodeConfig:
     http_host: _Host = "127.0.0.1"
     http_port: _Port = 8098
     http_names: _HostNames = ()
+    redis_port: _OptionalPort = 0
     rpc_host: _Host = "127.0.0.1"
     rpc_port: _Port = 9098
     advertise_host: _AdvertiseHost = ""
@@ -366,6 +371,10 @@ class NodeConfig:
             )
         if self.rpc_port == self.http_port and (has_wildcard or self.rpc_host == self.http_host):
             raise ConfigError(f"[node] rpc_port is {self.rpc_port}, but must differ from http_port")
+        if self.redis_port and self.redis_port in (self.http_port, self.rpc_port):
+            raise ConfigError(
+                f"[node] redis_port is {self.redis_port}, but must differ from the other ports"
+            )
         if self.replica_timeout_s > self.request_timeout_s:
             raise ConfigError(
                 f"[node] replica_timeout_s is {self.replica_timeout_s:g}, but must be"
@@ -411,6 +420,11 @@ class NodeConfig:
     def http_address(self) -> Address:
         """The address on which the node listens for clients."""
         return Address(self.http_host, self.http_port)
+
+    @property
+    def redis_address(self) -> Address:
+        """The address on which the node listens for Redis clients, if it has a `redis_port`."""
+        return Address(self.http_host, self.redis_port)
 
     @property
     def rpc_address(self) -> Address:

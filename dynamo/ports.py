@@ -98,6 +98,11 @@ def http_port(config: NodeConfig) -> Port:
     return Port(config.http_address, "HTTP", "[node] http_host", "[node] http_port")
 
 
+def redis_port(config: NodeConfig) -> Port:
+    """A node's port for Redis clients."""
+    return Port(config.redis_address, "Redis clients", "[node] http_host", "[node] redis_port")
+
+
 def rpc_port(config: NodeConfig) -> Port:
     """A node's port for other nodes."""
     return Port(config.rpc_address, "peers", "[node] rpc_host", "[node] rpc_port")

@@ -27,7 +27,8 @@ from dynamo.http.server.server import HttpServer
 from dynamo.logs import log_to_stderr
 from dynamo.node.node import Node
 from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
-from dynamo.ports import http_port, rpc_port
+from dynamo.ports import http_port, redis_port, rpc_port
+from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
@@ -78,6 +79,8 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
     limits.require_enough(settings.node)
     http_port(settings.node).require_free()
     rpc_port(settings.node).require_free()
+    if settings.node.redis_port:
+        redis_port(settings.node).require_free()
     certificates = _certificates(settings)
     directory = DataDirectory(
         settings.node.data_dir,
@@ -196,6 +199,7 @@ async def _run(
             say(
                 f"node {config.node_id} serves HTTP on http://{config.http_address},"
                 f" peers on {config.rpc_address}"
+                + (f", Redis on {config.redis_address}" if config.redis_port else "")
             )
             await node.until_unfit()
             say(f"node {config.node_id} holds nothing any more and has left the cluster")
@@ -254,6 +258,10 @@ async def _serving(
         put_away.push_async_callback(http.stop)
         # Before the node has joined: clients then get an error that says so, not a closed port.
         await http.start()
+        if config.redis_port:
+            resp = RespServer(api, http.connections, clients.backlog)
+            put_away.push_async_callback(resp.stop)
+            await resp.start()
         await _joined(node)
         _warn_of_size(node)
         reserve.keep(directory.engine_path)

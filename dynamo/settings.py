@@ -39,7 +39,15 @@ _T = TypeVar("_T", ClusterConfig, NodeConfig)
 _TABLES: Final = {"cluster": ClusterConfig, "node": NodeConfig}
 
 # The settings that each node needs of its own, so that shared files cannot have them.
-OWN: Final = ("node_id", "data_dir", "http_port", "rpc_port", "seeds", "peer_addresses")
+OWN: Final = (
+    "node_id",
+    "data_dir",
+    "http_port",
+    "redis_port",
+    "rpc_port",
+    "seeds",
+    "peer_addresses",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +104,10 @@ def write(settings: Settings, path: Path) -> None:
     lines: list[str] = []
     for title, table in (("cluster", settings.cluster), ("node", settings.node)):
         lines.append(f"[{title}]")
-        lines += [f"{f.name} = {_toml(getattr(table, f.name))}" for f in fields(table)]
+        values = {f.name: getattr(table, f.name) for f in fields(table)}
+        if values.get("redis_port") == 0:  # release 0.1.0 refuses a setting that it does not know
+            del values["redis_port"]
+        lines += [f"{name} = {_toml(value)}" for name, value in values.items()]
         lines.append("")
     replace_file(path, "\n".join(lines))
 

@@ -10,8 +10,11 @@ from typing import Final
 
 from dynamo.api.admin import Admin
 from dynamo.api.admission import BEAT_S, Admission
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.batches import Batches
 from dynamo.api.buckets import Buckets
 from dynamo.api.cluster import Cluster
+from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.large_answers import LargeAnswers
 from dynamo.api.logins import Logins
@@ -31,6 +34,8 @@ class Api:
     Attributes:
         objects: reads and writes.
         datatypes: reads and updates of counters, sets, maps and the like.
+        batches: many of those at once.
+        databases: the numbered databases of Redis clients.
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
         admin: reports for operators.
@@ -82,6 +87,8 @@ class Api:
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
+        self.batches = Batches(self.datatypes, self.admission)
+        self.databases = Databases(node, self.batches, self.answer_memory)
         self._beat: asyncio.TimerHandle | None = None
 
     @property
@@ -97,6 +104,14 @@ class Api:
     def wall_ms(self) -> int:
         """The node's wall clock."""
         return self._node.wall_ms()
+
+    def cluster_ms(self) -> int:
+        """The time by which values expire."""
+        return self._node.cluster_ms()
+
+    def answer_memory(self) -> AnswerMemory:
+        """A new share of `large_answers`, which holds nothing yet."""
+        return AnswerMemory(self.large_answers, self.memory_bytes_max)
 
     def start(self) -> None:
         """Begin to measure how late the event loop runs, which admission goes by."""

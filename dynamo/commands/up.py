@@ -25,7 +25,7 @@ from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.report import MoveStatus
 from dynamo.errors import DynamoError
-from dynamo.local.cluster import N_VAL_DEFAULT, LocalCluster
+from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import removed_in
 
@@ -172,12 +172,25 @@ def _print_first_steps(cluster: LocalCluster, console: Console) -> None:
     console.print(f"  curl {last}/buckets/b/keys/k")
     console.print(f"  dynamo status --node {first}")
     console.print(f"\nThe console is at {first}/console")
+    _print_redis_ports(cluster, console)
     if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
         console.print(
             f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
             " unless the settings name one; raise it in the properties of a bucket or type."
         )
     console.print("\nCtrl-C stops all nodes.")
+
+
+def _print_redis_ports(cluster: LocalCluster, console: Console) -> None:
+    configs = [node.config for node in cluster.nodes.values()]
+    if ports := [str(config.redis_port) for config in configs if config.redis_port]:
+        console.print(
+            f"Redis clients connect to port {', '.join(ports)}: redis-cli -p {ports[0]} set k hello"
+        )
+    for config in configs:
+        if not config.redis_port:
+            port = config.http_port + REDIS_PORT_OFFSET
+            console.print(f"{config.node_id} serves no Redis clients: port {port} is not available")
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:

@@ -1,7 +1,8 @@
 """A cluster of node processes on this machine.
 
 `dynamo up`, the cluster tests and the chaos lab use it. Node i (from 1) has the id `ni`. It serves
-HTTP on base port + i - 1, and its peers on base port + 1000 + i - 1.
+HTTP on base port + i - 1, and its peers on base port + 1000 + i - 1. Redis clients, if
+asked for, have base port + 2000 + i - 1.
 """
 
 import asyncio
@@ -19,12 +20,14 @@ from dynamo.errors import ConfigError, StartupError
 from dynamo.local.cluster_directory import DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
 from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
-from dynamo.ports import http_port, rpc_port
+from dynamo.ports import http_port, redis_port, rpc_port
 from dynamo.settings import Settings, load_shared, write_shared
 
 BASE_PORT_DEFAULT: Final = 8098
 
 RPC_PORT_OFFSET: Final = 1000
+
+REDIS_PORT_OFFSET: Final = 2000
 
 CONNECTED_S_MAX: Final = 3.0
 """How long a start waits for the nodes to connect to each other, once all serve.
@@ -66,6 +69,7 @@ class LocalCluster:
         shared: Settings | None = None,
         adjust: Adjust = lambda config: config,
         command: Sequence[str] = COMMAND,
+        serves_redis: bool = False,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 
@@ -80,6 +84,7 @@ class LocalCluster:
                 is the number of nodes at the first start.
             adjust: changes the settings of each node before its start.
             command: the command to run instead of `python -m dynamo`.
+            serves_redis: open the Redis port of each node, unless another program has it.
         """
         self.nodes: dict[NodeId, NodeProcess] = {}
         self.data_dir = data_dir
@@ -89,6 +94,7 @@ class LocalCluster:
         self._shared = shared
         self._adjust = adjust
         self._command = command
+        self._serves_redis = serves_redis
         self._directory: ClusterDirectory | None = None
 
     @property
@@ -275,10 +281,10 @@ class LocalCluster:
             )
         seeds = tuple(map(self._seed, known))
         cluster = _limit_replicas(self._shared.cluster, directory.founders)
-        return [
-            Settings(cluster=cluster, node=self._adjust(replace(self._config(node), seeds=seeds)))
-            for node in node_ids
-        ]
+        configs = [replace(self._config(node), seeds=seeds) for node in node_ids]
+        if self._serves_redis:
+            configs = list(map(_with_redis_port, configs))
+        return [Settings(cluster=cluster, node=self._adjust(config)) for config in configs]
 
     def _seed(self, node_id: NodeId) -> Seed:
         return Seed(node_id, self._config(node_id).advertised_rpc)
@@ -293,6 +299,15 @@ class LocalCluster:
             http_port=port,
             rpc_port=port + RPC_PORT_OFFSET,
         )
+
+
+def _with_redis_port(config: NodeConfig) -> NodeConfig:
+    if (port := config.http_port + REDIS_PORT_OFFSET) <= 65535:
+        with suppress(StartupError):
+            opened = replace(config, redis_port=port)
+            redis_port(opened).require_free()
+            return opened
+    return config
 
 
 def _limit_replicas(cluster: ClusterConfig, nodes: int) -> ClusterConfig:

@@ -247,7 +247,10 @@ class Assembly(ABC):
         # Types in the settings need the same claimant on all nodes, like all their facts.
         claimant = min([me, *(seed.node_id for seed in self.config.seeds)])
         properties = PropertyBook(
-            self.cluster.types, self.cluster.bucket_defaults, claimant=claimant
+            self.cluster.types,
+            self.cluster.bucket_defaults,
+            claimant=claimant,
+            shows_built_in=bool(self.config.redis_port),
         )
         return ClusterView(me, self.cluster.partitions, properties)
 

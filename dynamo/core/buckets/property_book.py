@@ -24,7 +24,12 @@ from dynamo.core.buckets.property_rules import (
     coerced,
     creation_errors,
 )
-from dynamo.core.buckets.property_settings import InitialProperties, initial_properties
+from dynamo.core.buckets.property_settings import (
+    REDIS_TYPE,
+    InitialProperties,
+    initial_properties,
+    redis_properties,
+)
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import TYPE, Fact
 from dynamo.core.cluster.replica_counts import NVals
@@ -89,13 +94,19 @@ class PropertyBook:
         bucket_defaults: Mapping[str, object],
         *,
         claimant: NodeId | None = None,
+        shows_built_in: bool = False,
     ) -> None:
         """Start with the settings; arguments as for `initial_properties`.
+
+        `shows_built_in`: whether the built-in type is among `types` and `in_use`.
 
         Raises:
             ConfigError: a property has an invalid value.
         """
         self._settings = initial_properties(bucket_types, bucket_defaults, claimant)
+        self._claimant = claimant
+        self._shows_built_in = shows_built_in
+        self._built_in: dict[bytes, InitialProperties] = {}
         self._created: dict[bytes, _Created] = {}
         self._changes: dict[Bucket, _Change] = {}
         self._types: dict[bytes, Properties] = {}
@@ -119,10 +130,30 @@ class PropertyBook:
 
     def in_use(self) -> dict[Bucket, Properties]:
         """The properties of the active types, and of the buckets that have some of their own."""
-        types = {Bucket(name, b""): properties for name, properties in self._types.items()}
+        types = {Bucket(name, b""): properties for name, properties in self._shown().items()}
         return types | {Bucket(*name): properties for name, properties in self._buckets.items()}
 
     # -- types -----------------------------------------------------------------------------------
+
+    def add_built_in(self) -> None:
+        """Add the type `redis`, which nodes of level 1 do not know.
+
+        It is neither a setting nor a fact. A type of this name that is one takes its place.
+        """
+        default = self._settings[DEFAULT_BUCKET_TYPE]
+        self._built_in[REDIS_TYPE] = redis_properties(default, self._claimant)
+        self._compute_type(REDIS_TYPE)
+
+    def is_built_in(self, name: bytes) -> bool:
+        """Whether a type is there without having been made."""
+        return name in self._built_in and name not in self._settings and name not in self._created
+
+    def _shown(self) -> dict[bytes, Properties]:
+        return {
+            name: properties
+            for name, properties in self._types.items()
+            if self._shows_built_in or not self.is_built_in(name)
+        }
 
     def n_vals(self) -> NVals:
         """The numbers of replicas of active types, and of buckets that differ from their type."""
@@ -148,7 +179,7 @@ class PropertyBook:
 
     def types(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
-        active = dict.fromkeys(self._types, True) | dict.fromkeys(self._waiting, False)
+        active = dict.fromkeys(self._shown(), True) | dict.fromkeys(self._waiting, False)
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
     def creation(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
@@ -162,6 +193,8 @@ class PropertyBook:
         shown = name.decode()
         if name in self._settings:
             raise BadRequest(f"{shown} is a bucket type of the settings; it cannot be created here")
+        if self.is_built_in(name):
+            raise BadRequest(f"{shown} is a built-in bucket type; it can be updated, not created")
         if name in self._types:
             raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
         if name not in self._created and len(self._created) >= TYPES_MAX:
@@ -326,7 +359,7 @@ class PropertyBook:
         if (start := self._settings.get(bucket_type)) is not None:
             return start
         if (created := self._created.get(bucket_type)) is None:
-            return None
+            return self._built_in.get(bucket_type)
         return InitialProperties(created.bucket_type.given, created.bucket_type.everything)
 
     def _compute_type(self, bucket_type: bytes) -> None:
@@ -339,6 +372,8 @@ class PropertyBook:
         )
         if start.everything.get("active", True) is not True:
             self._waiting[bucket_type] = properties
+            if self._types.pop(bucket_type, None):  # the built-in one, until this fact was known
+                self._buckets = {k: v for k, v in self._buckets.items() if k[0] != bucket_type}
             return
         self._waiting.pop(bucket_type, None)
         self._types[bucket_type] = properties

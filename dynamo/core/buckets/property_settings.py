@@ -1,11 +1,14 @@
 """The bucket types and bucket defaults in the settings."""
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from dynamo.core.buckets.property_rules import DEFAULTS, coerced, complete_type, contradictions
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.errors import ConfigError
+
+REDIS_TYPE: Final = b"redis"
+"""The built-in type whose buckets are the databases of Redis clients."""
 
 
 class InitialProperties(NamedTuple):
@@ -40,6 +43,17 @@ def initial_properties(
     for name, given in bucket_types.items():
         starts[name.encode()] = InitialProperties(given, {**_type(name, given), **claimed})
     return starts
+
+
+def redis_properties(default: InitialProperties, claimant: NodeId | None) -> InitialProperties:
+    """The properties of `REDIS_TYPE`, given those of buckets without a type.
+
+    Its quorums are strict, since Redis clients cannot cope with a stale value or a false nil. It
+    has the default's `n_val`, so it never makes a cluster need more nodes.
+    """
+    given = {"n_val": default.everything["n_val"], "sloppy_quorum": False}
+    claimed = {} if claimant is None else {"claimant": claimant}
+    return InitialProperties(given, {**complete_type(given), **claimed})
 
 
 def _defaults(given: Mapping[str, object]) -> dict[str, object]:

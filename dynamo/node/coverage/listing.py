@@ -11,7 +11,7 @@ when the client has taken what came before.
 
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -73,9 +73,17 @@ class Listing(Part):
         return [Gauge("list_fsm_active", "listings at work now", lambda: self._at_work)]
 
     async def keys(
-        self, bucket: Bucket, quorum: ReadQuorum, conflicts: Conflicts, *, timeout_s: float
-    ) -> AsyncIterator[list[bytes]]:
+        self,
+        bucket: Bucket,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        partitions: range | None = None,
+    ) -> AsyncGenerator[list[bytes], None]:
         """The names of all live keys of a bucket, some at a time, each once, in no order.
+
+        With `partitions`, only of the keys in these.
 
         Raises:
             BadRequest: this cannot be a bucket.
@@ -88,7 +96,7 @@ class Listing(Part):
         batch: list[bytes] = []
         enough = 1  # the first names go out at once
         with self._one_at_work():
-            for scan in self._scans(coverage):
+            for scan in self._scans(coverage, partitions):
                 while not scan.ended:
                     if len(batch) >= enough:
                         yield batch
@@ -176,10 +184,10 @@ class Listing(Part):
             replica_timeout_s=self._replica_timeout_s,
         )
 
-    def _scans(self, coverage: Coverage) -> Iterator[Scan]:
+    def _scans(self, coverage: Coverage, partitions: range | None = None) -> Iterator[Scan]:
         """A scan for each partition; the next few have begun already."""
         begun: deque[Scan] = deque()
-        for partition in range(self._view.ring.partitions):
+        for partition in range(self._view.ring.partitions) if partitions is None else partitions:
             scan = Scan(partition, coverage)
             scan.begin()
             begun.append(scan)

@@ -123,6 +123,9 @@ class ClusterView:
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)
+            if self.level >= 2:
+                self.properties.add_built_in()
+                self._n_vals = self._overrides = None
         else:
             # Unknown kinds come from newer versions. They are passed on, for rolling upgrades.
             self.facts.replace(fact)

@@ -1,0 +1,43 @@
+"""The memory that one connection holds for answers which are made of many reads."""
+
+from dynamo.api.large_answers import LARGE_BYTES, LargeAnswers
+from dynamo.errors import BadRequest
+
+
+class AnswerMemory:
+    """Grows with each value that is read, and is released when the client has taken the answers.
+
+    It never waits for room: two that wait could each hold what the other needs.
+
+    Attributes:
+        size_bytes: what is held. Up to `LARGE_BYTES` need no reservation.
+    """
+
+    def __init__(self, large_answers: LargeAnswers, bytes_max: int) -> None:
+        self.size_bytes = 0
+        self._large_answers = large_answers
+        self._bytes_max = bytes_max
+        self._reserved_bytes = 0
+
+    def add(self, size_bytes: int) -> None:
+        """Hold so many bytes more.
+
+        Raises:
+            BadRequest: they would never fit.
+            Overloaded: other answers take the room.
+        """
+        total_bytes = self.size_bytes + size_bytes
+        if total_bytes > LARGE_BYTES:
+            if total_bytes > self._bytes_max:
+                raise BadRequest(
+                    f"the answers would exceed {self._bytes_max} bytes; ask for less at once"
+                )
+            self._large_answers.grow(self._reserved_bytes, total_bytes)
+            self._reserved_bytes = total_bytes
+        self.size_bytes = total_bytes
+
+    def release(self) -> None:
+        """Hold nothing any more."""
+        if self._reserved_bytes:
+            self._large_answers.release(self._reserved_bytes)
+        self.size_bytes = self._reserved_bytes = 0

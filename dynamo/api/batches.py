@@ -1,0 +1,140 @@
+"""Reads and updates of many keys: in order for each key, side by side for different ones."""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from dynamo.api.admission import Admission
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.datatypes import Datatypes
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.operations import Look, Operation, Result, Update
+from dynamo.core.ids import Key
+from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, Overloaded
+
+AT_ONCE_MAX: Final = 64
+"""Keys of one batch that are worked on side by side."""
+
+LOOK: Final = Look()
+
+_MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
+
+Job: TypeAlias = tuple[Key, Sequence[Operation]]
+"""One update of a key, or one read if all its operations are `LOOK`."""
+
+
+class Seen(NamedTuple):
+    """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
+
+    found: Content | None
+    number: int = 0
+    refusal: None = None
+
+
+Outcome: TypeAlias = Result | Seen
+
+Done: TypeAlias = Sequence[Outcome] | DynamoError
+"""What became of a job: an outcome for each operation, or its error."""
+
+
+class Batches:
+    """Runs batches of jobs. Each key at work counts as one request for admission."""
+
+    def __init__(self, datatypes: Datatypes, admission: Admission) -> None:
+        self._datatypes = datatypes
+        self._admission = admission
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def run(
+        self, jobs: Sequence[Job], timeout_s: float, memory: AnswerMemory | None
+    ) -> list[Done]:
+        """Run all jobs, also if some fail. An overloaded node begins none of them.
+
+        Args:
+            jobs: those for one key are run in this order.
+            timeout_s: for all together. A job that has not begun by then fails definitely.
+            memory: is charged with what the jobs find; None if they find nothing.
+        """
+        admission, deadline_s = self._admission, self._clock_s() + timeout_s
+        if admission.is_closed:
+            return [Overloaded("this node has too many requests in flight")] * len(jobs)
+        places: dict[Key, list[int]] = {}
+        for place, (key, _) in enumerate(jobs):
+            places.setdefault(key, []).append(place)
+        done: list[Done] = [()] * len(jobs)
+
+        async def work(lanes: Iterator[list[int]]) -> None:
+            for lane in lanes:
+                for place in lane:
+                    admission.begin()
+                    try:
+                        done[place] = await self._run(*jobs[place], deadline_s, memory)
+                    except DynamoError as error:
+                        done[place] = error.with_traceback(None)  # whose frames hold the value
+                    finally:
+                        admission.end()
+
+        lanes = iter(places.values())
+        workers = min(len(places), AT_ONCE_MAX, admission.limit - admission.in_flight)
+        if workers == 1:
+            await work(lanes)
+        else:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(workers):
+                    group.create_task(work(lanes))
+        return done
+
+    async def _run(
+        self,
+        key: Key,
+        operations: Sequence[Operation],
+        deadline_s: float,
+        memory: AnswerMemory | None,
+    ) -> Sequence[Outcome]:
+        timeout_s = deadline_s - self._clock_s()
+        if timeout_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        if is_read(operations):
+            content = (await self._datatypes.read(key, NO_OPTIONS, timeout_s)).content
+            if memory is not None and content is not None:
+                memory.add(_size_bytes(content))
+            return [Seen(content)] * len(operations)
+        update = Update(tuple(operations))
+        results = await self._datatypes.update(key, update, NO_OPTIONS, timeout_s)
+        if memory is not None and (size_bytes := sum([len(one.packed) for one in results])):
+            try:
+                memory.add(size_bytes)
+            except DynamoError as error:
+                raise OutcomeUnknown(f"the update was stored, but {error}") from error
+        return results
+
+
+def is_read(operations: Sequence[Operation]) -> bool:
+    """Whether a job with these operations is a read."""
+    return operations.count(LOOK) == len(operations)
+
+
+def failure_of(jobs: Sequence[Job], done: Sequence[Done]) -> DynamoError | None:
+    """The error of jobs that a client takes for one request; None if all succeeded.
+
+    It is definite only if none of the jobs can have had an effect.
+    """
+    errors = [one for one in done if isinstance(one, DynamoError)]
+    if not errors:
+        return None
+    updates = [one for job, one in zip(jobs, done, strict=True) if not is_read(job[1])]
+    doubts = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
+    if doubts:
+        return doubts[0]
+    if not all(isinstance(one, DynamoError) for one in updates):
+        return OutcomeUnknown(f"some keys were written, and {len(errors)} failed: {errors[0]}")
+    errors[0].definite = True
+    return errors[0]
+
+
+def _size_bytes(content: Content) -> int:
+    if content.kind is Kind.STRING:
+        return len(content.root.text)
+    children = content.root.children
+    return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in children.items()])

@@ -1,0 +1,157 @@
+"""Numbered databases, as Redis has them: database n is the bucket n of the bucket type `redis`."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from typing import Final
+
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.batches import AT_ONCE_MAX, LOOK, Batches, Job, Outcome, failure_of
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.datatypes.operations import Delete, Restore
+from dynamo.core.ids import Bucket, Key
+from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
+from dynamo.node.node import Node
+
+DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
+
+_NAME_BYTES: Final = 48  # of a name in a list, besides its own
+
+
+class Databases:
+    """Requests for whole databases, and for two keys. None of them is atomic.
+
+    Those that list take time in proportion to the keys, up to `request_timeout_s`.
+    """
+
+    def __init__(
+        self, node: Node, batches: Batches, new_memory: Callable[[], AnswerMemory]
+    ) -> None:
+        self._node = node
+        self._batches = batches
+        self._new_memory = new_memory
+        self._timeout_s = node.config.request_timeout_s
+        self._clock_s = asyncio.get_running_loop().time
+
+    def require_usable(self) -> None:
+        """Check that the databases can be used. All other requests rely on it.
+
+        Raises:
+            NotReady: the node has not joined yet.
+            LevelTooLow: the cluster is at level 1.
+            BadRequest: the cluster has made a type of this name for something else.
+        """
+        node = self._node
+        if not node.serving:
+            raise NotReady("this node has not joined its cluster yet")
+        node.view.require_level(2, "the Redis protocol")
+        if not node.properties.is_built_in(REDIS_TYPE):
+            own = node.properties.of((REDIS_TYPE, b""))
+            if own is None or own.sloppy_quorum:
+                raise BadRequest(
+                    "this cluster has a bucket type redis of its own; to give its buckets 0 to 15"
+                    " to Redis clients, make it active and set its sloppy_quorum to false"
+                )
+
+    async def rename(self, old: Key, new: Key, timeout_s: float, memory: AnswerMemory) -> None:
+        """Write the new key, with the expiry of the old one, and then delete the old one.
+
+        Raises:
+            NotPresent: the old key is missing.
+        """
+        deadline_s = self._clock_s() + timeout_s
+        (seen,) = await self._all([(old, [LOOK])], deadline_s, memory)
+        if seen.found is None:
+            raise NotPresent("no such key")
+        if old == new:
+            return
+        (restored,) = await self._all([(new, [Restore(seen.found)])], deadline_s)
+        if restored.refusal is not None:
+            raise BadRequest("the key holds a plain object, which cannot be renamed")
+        try:
+            await self._all([(old, [Delete()])], deadline_s)
+        except DynamoError as error:
+            raise OutcomeUnknown(f"the new key is written, the old may remain: {error}") from error
+
+    async def scan(
+        self,
+        database: Bucket,
+        cursor: int,
+        count: int | None,
+        matches: Callable[[bytes], object],
+        memory: AnswerMemory,
+    ) -> tuple[int, list[bytes]]:
+        """The next cursor, and the names that match in whole partitions from `cursor` on.
+
+        A cursor is the number of a partition, so any node can go on with it; after the last comes
+        0. The scan ends when it has looked at `count` keys; None for all.
+        """
+        partitions, deadline_s = self._node.view.ring.partitions, self._clock_s() + self._timeout_s
+        found: list[bytes] = []
+        looked_at, step = 0, partitions if count is None else 1
+        while cursor < partitions and (count is None or looked_at < count):
+            some = range(cursor, min(cursor + step, partitions))
+            async with aclosing(self._pages(database, deadline_s, some)) as pages:
+                async for page in pages:
+                    looked_at += len(page)
+                    names = list(filter(matches, page))
+                    memory.add(sum(map(len, names)) + _NAME_BYTES * len(names))
+                    found += names
+            cursor, step = some.stop, 2 * step
+        return (cursor if cursor < partitions else 0), found
+
+    async def of_kind(self, database: Bucket, names: Sequence[bytes], kind: str) -> list[bytes]:
+        """Those of the names whose keys hold this kind. Each key is read."""
+        deadline_s, memory = self._clock_s() + self._timeout_s, self._new_memory()
+        found = []
+        for start in range(0, len(names), AT_ONCE_MAX):
+            some = names[start : start + AT_ONCE_MAX]
+            jobs = [(Key(*database, name), [LOOK]) for name in some]
+            try:
+                seen = await self._all(jobs, deadline_s, memory)
+            finally:
+                memory.release()
+            kinds = [one.found and one.found.kind for one in seen]
+            found += [name for name, its in zip(some, kinds, strict=True) if its == kind]
+        return found
+
+    async def size(self, database: Bucket) -> int:
+        """The number of keys."""
+        async with aclosing(self._pages(database, self._clock_s() + self._timeout_s)) as pages:
+            return sum([len(page) async for page in pages])
+
+    async def flush(self, databases: Sequence[Bucket]) -> None:
+        """Delete all keys that a listing finds."""
+        deadline_s, deleted = self._clock_s() + self._timeout_s, 0
+        try:
+            for database in databases:
+                async with aclosing(self._pages(database, deadline_s)) as pages:
+                    async for page in pages:
+                        jobs = [(Key(*database, name), [Delete()]) for name in page]
+                        deleted += len(await self._all(jobs, deadline_s))
+        except DynamoError as error:
+            if not deleted:
+                raise
+            raise OutcomeUnknown(f"{deleted} keys are deleted, others remain: {error}") from error
+
+    def _pages(
+        self, database: Bucket, deadline_s: float, partitions: range | None = None
+    ) -> AsyncGenerator[list[bytes], None]:
+        properties = self._node.properties.of(database)
+        assert properties is not None, "require_usable has checked it"
+        return self._node.listing.keys(
+            database,
+            properties.read_quorum(),
+            properties.conflicts,
+            timeout_s=deadline_s - self._clock_s(),
+            partitions=partitions,
+        )
+
+    async def _all(
+        self, jobs: Sequence[Job], deadline_s: float, memory: AnswerMemory | None = None
+    ) -> list[Outcome]:
+        """Run jobs of one operation each, and raise unless all succeed."""
+        done = await self._batches.run(jobs, deadline_s - self._clock_s(), memory)
+        if (failure := failure_of(jobs, done)) is not None:
+            raise failure
+        return [one[0] for one in done if not isinstance(one, DynamoError)]

@@ -1,0 +1,1 @@
+"""The commands: one table, and a function for each row."""

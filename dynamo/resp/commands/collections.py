@@ -1,0 +1,98 @@
+"""Commands for hashes and sets. Fields and members are shown in the order of their bytes."""
+
+from collections.abc import Sequence
+
+from dynamo.api.batches import Outcome
+from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.operations import Add, Assign, Increment, Refusal, Remove
+from dynamo.resp.commands.command import (
+    Client,
+    Plan,
+    Planner,
+    Words,
+    integer,
+    number_of,
+    on_key,
+    pairs,
+    reading,
+)
+from dynamo.resp.commands.keys import scan_options
+from dynamo.resp.replies import OK, Failure, Members, Reply
+
+
+def _field(node: Node, name: bytes) -> bytes | None:
+    return node.children[name].text if name in node.children else None
+
+
+def _fields(node: Node) -> dict[bytes, bytes]:
+    return {name: node.children[name].text for name in sorted(node.children)}
+
+
+hget = reading(Kind.HASH, lambda node, words: _field(node, words[2]))
+hmget = reading(Kind.HASH, lambda node, words: [_field(node, name) for name in words[2:]])
+hgetall = reading(Kind.HASH, lambda node, _: _fields(node))
+hkeys = reading(Kind.HASH, lambda node, _: sorted(node.children))
+hvals = reading(Kind.HASH, lambda node, _: list(_fields(node).values()))
+hlen = reading(Kind.HASH, lambda node, _: len(node.children))
+hexists = reading(Kind.HASH, lambda node, words: words[2] in node.children)
+hstrlen = reading(Kind.HASH, lambda node, words: len(_field(node, words[2]) or b""))
+
+smembers = reading(Kind.SET, lambda node, _: Members(sorted(node.children)))
+scard = reading(Kind.SET, lambda node, _: len(node.children))
+sismember = reading(Kind.SET, lambda node, words: words[2] in node.children)
+smismember = reading(Kind.SET, lambda node, words: [name in node.children for name in words[2:]])
+
+
+def hset(client: Client, words: Words) -> Plan:
+    """HSET key field value [field value ...]."""
+    return on_key(client, words[1], Assign(Kind.HASH, pairs(words, 2)), number_of)
+
+
+def hmset(client: Client, words: Words) -> Plan:
+    """HMSET key field value [field value ...]."""
+    return on_key(client, words[1], Assign(Kind.HASH, pairs(words, 2)), lambda _: OK)
+
+
+def hsetnx(client: Client, words: Words) -> Plan:
+    """HSETNX key field value."""
+    assign = Assign(Kind.HASH, pairs(words, 2), only_if_missing=True)
+    return on_key(client, words[1], assign, number_of)
+
+
+def hincrby(client: Client, words: Words) -> Plan:
+    """HINCRBY key field amount."""
+    plan = on_key(client, words[1], Increment(Kind.HASH, integer(words[3]), (words[2],)), number_of)
+
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        if outcomes[0].refusal is Refusal.NOT_A_NUMBER:
+            return Failure("ERR hash value is not an integer")
+        return plan.render(outcomes)
+
+    return Plan(plan.steps, render)
+
+
+def sadd(client: Client, words: Words) -> Plan:
+    """SADD key member [member ...]."""
+    return on_key(client, words[1], Add(Kind.SET, tuple(words[2:])), number_of)
+
+
+def remove(kind: Kind) -> Planner:
+    """HDEL key field [field ...], and SREM key member [member ...]."""
+    return lambda client, words: on_key(client, words[1], Remove(kind, tuple(words[2:])), number_of)
+
+
+def scan(kind: Kind) -> Planner:
+    """HSCAN key cursor [MATCH pattern] [COUNT n], and SSCAN. The first page has everything."""
+
+    def plan(client: Client, words: Words) -> Plan:
+        options = scan_options(words[2:], takes_type=False)
+
+        def render(node: Node, _: Words) -> Reply:
+            names = sorted(filter(options.matches, node.children))
+            if kind is Kind.SET:
+                return [b"0", names]
+            return [b"0", [word for name in names for word in (name, node.children[name].text)]]
+
+        return reading(kind, render)(client, words)
+
+    return plan

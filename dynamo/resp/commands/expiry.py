@@ -1,0 +1,81 @@
+"""Commands that set and show when a key expires."""
+
+from typing import Final, Literal, NamedTuple
+
+from dynamo.api.batches import LOOK, Outcome
+from dynamo.core.datatypes.content import NUMBERS
+from dynamo.core.datatypes.operations import Touch
+from dynamo.resp.commands.command import Client, Plan, Planner, Words, integer, number_of, on_key
+from dynamo.resp.replies import Failure, Reply, quoted
+
+_CONDITIONS: Final[dict[bytes, Literal["lasting", "expiring", "later", "sooner"]]] = {
+    b"NX": "lasting",
+    b"XX": "expiring",
+    b"GT": "later",
+    b"LT": "sooner",
+}
+
+
+class Scale(NamedTuple):
+    """How a command counts time: in which unit, and from now or from 1970."""
+
+    unit_ms: int
+    is_from_now: bool
+
+    def zero_ms(self, client: Client) -> int:
+        """The instant from which it counts."""
+        return client.api.cluster_ms() if self.is_from_now else 0
+
+    def instant_ms(self, client: Client, words: Words, time: bytes, *, least: int = 1) -> int:
+        """The instant that the argument `time` of a command names."""
+        count = integer(time)
+        at_ms = self.zero_ms(client) + count * self.unit_ms
+        if count < least or count * self.unit_ms not in NUMBERS or at_ms not in NUMBERS:
+            raise Failure(f"ERR invalid expire time in '{words[0].lower().decode()}' command")
+        return max(at_ms, 0)
+
+
+EX: Final = Scale(1000, is_from_now=True)
+PX: Final = Scale(1, is_from_now=True)
+EXAT: Final = Scale(1000, is_from_now=False)
+PXAT: Final = Scale(1, is_from_now=False)
+
+
+def expire(scale: Scale) -> Planner:
+    """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
+
+    def plan(client: Client, words: Words) -> Plan:
+        for word in words[3:]:
+            if word.upper() not in _CONDITIONS:
+                raise Failure(f"ERR Unsupported option {quoted(word)}")
+        given = {word.upper() for word in words[3:]}
+        if b"NX" in given and len(given) > 1:
+            raise Failure("ERR NX and XX, GT or LT options at the same time are not compatible")
+        if {b"GT", b"LT"} <= given:
+            raise Failure("ERR GT and LT options at the same time are not compatible")
+        at_ms = scale.instant_ms(client, words, words[2], least=NUMBERS.start)
+        only_if = tuple(_CONDITIONS[word] for word in sorted(given))
+        return on_key(client, words[1], Touch(at_ms, only_if), number_of)
+
+    return plan
+
+
+def persist(client: Client, words: Words) -> Plan:
+    """PERSIST key."""
+    return on_key(client, words[1], Touch(None, ("expiring",)), number_of)
+
+
+def ttl(scale: Scale) -> Planner:
+    """TTL key, and its relatives: -2 if it is missing, -1 if it never expires."""
+
+    def plan(client: Client, words: Words) -> Plan:
+        def render(outcome: Outcome) -> Reply:
+            found = outcome.found
+            if found is None or found.expires_at_ms is None:
+                return -2 if found is None else -1
+            left_ms = max(found.expires_at_ms - scale.zero_ms(client), 0)
+            return (left_ms + scale.unit_ms // 2) // scale.unit_ms
+
+        return on_key(client, words[1], LOOK, render)
+
+    return plan

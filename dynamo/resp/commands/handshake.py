@@ -1,0 +1,156 @@
+"""Commands about the connection and the server, most of which clients send when they connect."""
+
+import re
+from typing import Final
+
+from dynamo.api.databases import DATABASES
+from dynamo.api.logins import Credentials
+from dynamo.core.users.permissions import ANY
+from dynamo.errors import NotLoggedIn
+from dynamo.resp.commands.command import SYNTAX, Client, Plan, Words, integer, ready, wrong_count
+from dynamo.resp.patterns import matcher
+from dynamo.resp.replies import OK, Failure, Prose, Reply, Status, quoted
+from dynamo.version import VERSION
+
+REDIS_VERSION: Final = "7.0.15"
+"""The version whose replies these are. Clients choose their commands by it."""
+
+_DEFAULT_USER: Final = b"default"
+_WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
+
+_SETTINGS: Final = {
+    b"appendonly": b"yes",
+    b"databases": b"%d" % len(DATABASES),
+    b"maxmemory": b"0",
+    b"maxmemory-policy": b"noeviction",
+    b"save": b"",
+    b"timeout": b"0",
+}
+"""Those of Redis's settings that tools ask for, with the values that describe this store."""
+
+
+async def hello(client: Client, words: Words) -> Reply:
+    """HELLO [protocol [AUTH user password] [SETNAME name]]. If it fails, nothing changes."""
+    protocol, name, login = client.protocol, client.name, None
+    if len(words) > 1:
+        protocol = integer(words[1], "ERR Protocol version is not an integer or out of range")
+        if protocol not in (2, 3):
+            raise Failure("NOPROTO unsupported protocol version")
+    at = 2
+    while at < len(words):
+        if words[at].upper() == b"AUTH" and at + 2 < len(words):
+            login, at = words[at + 1 : at + 3], at + 3
+        elif words[at].upper() == b"SETNAME" and at + 1 < len(words):
+            name, at = _checked_name(words[at + 1]), at + 2
+        else:
+            raise Failure(f"ERR Syntax error in HELLO option '{quoted(words[at])}'")
+    if login is not None:
+        await _log_in(client, *login)
+    elif check := client.api.logins.check(client.credentials, client.origin, (), ANY):
+        await check
+    client.protocol, client.name = protocol, name
+    return {
+        b"server": b"redis",
+        b"version": REDIS_VERSION.encode(),
+        b"proto": protocol,
+        b"id": client.number,
+        b"mode": b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+async def auth(client: Client, words: Words) -> Reply:
+    """AUTH [user] password."""
+    if len(words) > 3:
+        raise Failure(SYNTAX)
+    if len(words) == 2 and not client.api.logins.applies_to(()):
+        raise Failure(
+            "ERR AUTH <password> called without any password configured for the default user."
+            " Are you sure your configuration is correct?"
+        )
+    await _log_in(client, words[1] if len(words) == 3 else _DEFAULT_USER, words[-1])
+    return OK
+
+
+async def _log_in(client: Client, user: bytes, password: bytes) -> None:
+    logins = client.api.logins
+    if not logins.applies_to(()):  # as a Redis without passwords
+        if user != _DEFAULT_USER:
+            raise Failure(f'{_WRONG_PASSWORD} This node has logins = "off".')
+        return
+    credentials = Credentials(quoted(user), password)
+    try:
+        if check := logins.check(credentials, client.origin, (), ANY):
+            await check
+    except NotLoggedIn:
+        raise Failure(_WRONG_PASSWORD) from None
+    client.credentials = credentials
+
+
+async def select(client: Client, words: Words) -> Reply:
+    """SELECT database."""
+    number = integer(words[1])
+    if not 0 <= number < len(DATABASES):
+        raise Failure("ERR DB index is out of range")
+    client.database = DATABASES[number]
+    return OK
+
+
+def ping(_: Client, words: Words) -> Plan:
+    """PING [message], and ECHO message."""
+    if len(words) > 2:
+        raise wrong_count("ping")
+    return ready(words[1] if len(words) == 2 else Status(b"PONG"))
+
+
+def time(client: Client, _: Words) -> Plan:
+    """TIME: the cluster's, by which keys expire."""
+    seconds, milliseconds = divmod(client.api.cluster_ms(), 1000)
+    return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
+
+
+def info(client: Client, words: Words) -> Plan:
+    """INFO [section ...]."""
+    sections = {
+        "Server": {
+            "redis_version": REDIS_VERSION,
+            "dynamo_version": VERSION,
+            "redis_mode": "standalone",
+            "arch_bits": 64,
+        },
+        "Memory": {"maxmemory": 0, "maxmemory_policy": "noeviction"},
+        "Persistence": {"loading": int(not client.api.serving)},
+        "Replication": {"role": "master"},
+        "Cluster": {"cluster_enabled": 0},
+    }
+    asked = {word.lower() for word in words[1:]}
+    is_all = not asked or bool(asked & {b"all", b"default", b"everything"})
+    texts = [
+        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
+        for title, fields in sections.items()
+        if is_all or title.lower().encode() in asked
+    ]
+    return ready(Prose("\r\n".join(texts).encode()))
+
+
+def config_get(_: Client, words: Words) -> Plan:
+    """CONFIG GET pattern [pattern ...]."""
+    if len(words) > 2 + 16:
+        raise Failure("ERR CONFIG GET takes at most 16 patterns")
+    found = [name for word in words[2:] for name in filter(matcher(word.lower()), _SETTINGS)]
+    return ready({name: _SETTINGS[name] for name in found})
+
+
+def set_name(client: Client, words: Words) -> Plan:
+    """CLIENT SETNAME name."""
+    client.name = _checked_name(words[2])
+    return ready(OK)
+
+
+def _checked_name(name: bytes) -> bytes | None:
+    if not re.fullmatch(rb"[!-~]*", name):
+        raise Failure("ERR Client names cannot contain spaces, newlines or special characters.")
+    if len(name) > 1024:
+        raise Failure("ERR a client's name has at most 1024 bytes")
+    return name or None

@@ -1,0 +1,138 @@
+"""Commands for strings, and for counters, which are strings."""
+
+from collections.abc import Mapping
+from typing import Final, Literal
+
+from dynamo.api.batches import LOOK, Outcome
+from dynamo.core.datatypes.content import NUMBERS, Kind
+from dynamo.core.datatypes.operations import Append, Increment, SetText, Take, Touch
+from dynamo.resp.commands.command import (
+    SYNTAX,
+    Client,
+    Plan,
+    Planner,
+    Words,
+    integer,
+    number_of,
+    on_key,
+    pairs,
+    reading,
+)
+from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT, Scale
+from dynamo.resp.replies import OK, Failure, Reply
+
+_SCALES: Final = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
+_ONLY_IF: Final[dict[bytes | None, Literal["missing", "present"]]] = {
+    b"NX": "missing",
+    b"XX": "present",
+}
+
+# Each option with its group. The options of a group exclude each other.
+_TIMES: Final = dict.fromkeys(_SCALES, "expiry")
+_OF_SET: Final = _TIMES | {b"KEEPTTL": "expiry", b"NX": "if", b"XX": "if", b"GET": "get"}
+_OF_GETEX: Final = _TIMES | {b"PERSIST": "expiry"}
+
+get = reading(Kind.STRING, lambda string, _: string.text if string.exists else None)
+strlen = reading(Kind.STRING, lambda string, _: len(string.text))
+
+
+def set_(client: Client, words: Words) -> Plan:
+    """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
+    chosen, at_ms = _options(client, words, 3, _OF_SET)
+    setting = SetText(
+        words[2],
+        only_if=_ONLY_IF.get(chosen.get("if")),
+        expires_at_ms=at_ms,
+        keeps_expiry=chosen.get("expiry") == b"KEEPTTL",
+        returns_old="get" in chosen,
+    )
+    return on_key(client, words[1], setting, _text_of if setting.returns_old else _ok_if_set)
+
+
+def setex(scale: Scale) -> Planner:
+    """SETEX key time value, and PSETEX."""
+
+    def plan(client: Client, words: Words) -> Plan:
+        at_ms = scale.instant_ms(client, words, words[2])
+        return on_key(client, words[1], SetText(words[3], expires_at_ms=at_ms), _ok_if_set)
+
+    return plan
+
+
+def setnx(client: Client, words: Words) -> Plan:
+    """SETNX key value."""
+    return on_key(client, words[1], SetText(words[2], only_if="missing"), number_of)
+
+
+def getset(client: Client, words: Words) -> Plan:
+    """GETSET key value."""
+    return on_key(client, words[1], SetText(words[2], returns_old=True), _text_of)
+
+
+def getdel(client: Client, words: Words) -> Plan:
+    """GETDEL key."""
+    return on_key(client, words[1], Take(), _text_of)
+
+
+def getex(client: Client, words: Words) -> Plan:
+    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
+    chosen, at_ms = _options(client, words, 2, _OF_GETEX)
+    if not chosen:
+        return get(client, words)
+    touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True)
+    return on_key(client, words[1], touch, _text_of)
+
+
+def append(client: Client, words: Words) -> Plan:
+    """APPEND key value."""
+    return on_key(client, words[1], Append(words[2]), number_of)
+
+
+def mget(client: Client, words: Words) -> Plan:
+    """MGET key [key ...]. A key of another kind counts as missing."""
+    steps = [(client.key(name), LOOK) for name in words[1:]]
+    return Plan(steps, lambda outcomes: list(map(_text_of, outcomes)))
+
+
+def mset(client: Client, words: Words) -> Plan:
+    """MSET key value [key value ...]."""
+    steps = [(client.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
+    return Plan(steps, lambda _: OK)
+
+
+def increment(sign: int) -> Planner:
+    """INCR key, and INCRBY key amount; with the sign -1, DECR and DECRBY."""
+
+    def plan(client: Client, words: Words) -> Plan:
+        by = sign * (integer(words[2]) if len(words) > 2 else 1)
+        if by not in NUMBERS:
+            raise Failure("ERR decrement would overflow")
+        return on_key(client, words[1], Increment(Kind.STRING, by), number_of)
+
+    return plan
+
+
+def _options(
+    client: Client, words: Words, start: int, groups: Mapping[bytes, str]
+) -> tuple[dict[str, bytes], int | None]:
+    """The option that is chosen of each group, and the instant of expiry that they name."""
+    chosen: dict[str, bytes] = {}
+    time, rest = None, iter(words[start:])
+    for word in rest:
+        option = word.upper()
+        if option not in groups or chosen.setdefault(groups[option], option) != option:
+            raise Failure(SYNTAX)
+        if option in _SCALES and (time := next(rest, None)) is None:
+            raise Failure(SYNTAX)
+    if time is None:
+        return chosen, None
+    return chosen, _SCALES[chosen["expiry"]].instant_ms(client, words, time)
+
+
+def _ok_if_set(outcome: Outcome) -> Reply:
+    return OK if outcome.number else None
+
+
+def _text_of(outcome: Outcome) -> Reply:
+    found = outcome.found
+    return found.root.text if found is not None and found.kind is Kind.STRING else None

@@ -1,0 +1,235 @@
+"""One client's socket: when to read, how much may wait, and how it ends.
+
+Many clients send a whole pipeline before they read a reply. So while a client does not read, no
+command is run, but its input is still taken, up to a bound; otherwise both sides would wait.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from dataclasses import dataclass
+from socket import SO_KEEPALIVE, SOL_SOCKET
+from typing import Final, Protocol, cast
+
+from dynamo.api.api import Api
+from dynamo.api.logins import origin_of
+from dynamo.resp.commands.command import Client
+from dynamo.resp.session import Session
+
+log = logging.getLogger(__name__)
+
+FREE_BYTES: Final = 64 * 1024
+"""So much input may wait on any connection. More counts towards the limit of all together."""
+
+STALL_S_MAX = 60.0
+"""How long a client may take to log in, to send a large command or MULTI, or to read a batch."""
+
+LINGER_S: Final = 2.0
+"""How long input is dropped after the last reply. A close with unread input could destroy that."""
+
+_TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
+_NO_ROOM: Final = b"-TRYAGAIN the command had no effect: too much input waits at this node\r\n"
+_BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
+
+
+class Clients(Protocol):
+    """The connections of all doors, which share the open files and are drained together."""
+
+    tasks: set[asyncio.Task[None]]
+    is_stopped: bool
+
+    def add(self, client: "Connection") -> bool:
+        """Take a new connection; False if there is no room."""
+
+    def remove(self, client: "Connection") -> None:
+        """Forget one that has ended."""
+
+
+@dataclass(slots=True)
+class Totals:
+    """Of all connections: how many were made and are open, their commands, their large input."""
+
+    made: int = 0
+    open: int = 0
+    commands: int = 0
+    input_bytes: int = 0
+
+
+class Connection(asyncio.Protocol):
+    """Feeds a `Session`, and sends its replies."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, api: Api, clients: Clients, totals: Totals) -> None:
+        self._api = api
+        self._clients = clients
+        self._totals = totals
+        self._loop = asyncio.get_running_loop()
+        self._session: Session | None = None  # None once no more input is taken
+        self._task: asyncio.Task[None] | None = None
+        self._woken: asyncio.Future[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._counted_bytes = 0
+        self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
+
+    # -- what the transport and the server tell --------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        if not self._clients.add(self):
+            self._transport.write(_TOO_MANY)
+            transport.close()
+            return
+        if (socket := transport.get_extra_info("socket")) is not None:
+            with suppress(OSError):  # pools keep idle connections, so only this finds dead ones
+                socket.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
+        self._totals.made += 1
+        client = Client(
+            self._api, origin_of(transport), self._api.answer_memory(), self._totals.made
+        )
+        self._session = Session(client)
+        self._task = self._loop.create_task(self._serve(self._session, client))
+        self._clients.tasks.add(self._task)
+        self._task.add_done_callback(self._clients.tasks.discard)
+
+    def data_received(self, data: bytes) -> None:
+        if (session := self._session) is not None:
+            session.feed(data)
+            self._regulate(session)
+            self._wake()
+
+    def eof_received(self) -> bool:
+        self._has_ended = True
+        self._wake()
+        # Commands that have arrived are still answered, unless TLS cannot stay half open.
+        return self._session is not None and self._transport.can_write_eof()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._has_ended, self._is_blocked = True, False
+        self._set_timer(None)
+        self._clients.remove(self)
+        self._wake()
+
+    def pause_writing(self) -> None:
+        self._is_blocked = True
+
+    def resume_writing(self) -> None:
+        self._is_blocked = False
+        self._wake()
+
+    def advance(self) -> None:
+        """The node stops: refuse the commands that have not begun, and close."""
+        if self._session is None:
+            self._transport.close()
+        self._wake()
+
+    def abort(self) -> None:
+        """End at once, whatever is in progress."""
+        self._transport.abort()
+        if self._task is not None:
+            self._task.cancel()
+
+    # -- serving ---------------------------------------------------------------------------------
+
+    async def _serve(self, session: Session, client: Client) -> None:
+        self._totals.open += 1
+        try:
+            while not (client.is_leaving or self._is_over_limit):
+                session.is_stopping = self._clients.is_stopped
+                if session.has_input:
+                    await self._answer(session)
+                    client.memory.release()
+                elif self._has_ended or session.is_stopping:
+                    break
+                else:
+                    await self._wait(session)
+            if self._is_over_limit:
+                self._send(_NO_ROOM)
+        except Exception:
+            log.exception("a Redis command failed")
+            self._send(_BROKEN)
+        finally:
+            self._totals.open -= 1
+            client.memory.release()
+            self._count(0)
+            self._session = None
+            self._close()
+
+    async def _answer(self, session: Session) -> None:
+        """Run one batch, and wait until the client takes its replies."""
+        before = session.commands
+        self._send(await session.answer())
+        self._totals.commands += session.commands - before
+        if session.commands > before and not (session.is_in_multi or session.awaits_login):
+            self._set_timer(None)
+        while self._is_blocked:
+            await self._wait(session)
+        if session.has_input:
+            self._regulate(session)
+            await asyncio.sleep(0)  # commands without keys never let other clients in
+
+    async def _wait(self, session: Session) -> None:
+        """Wait for the client, which has a deadline if it holds memory or has not logged in."""
+        self._regulate(session)
+        if self._is_over_limit and not self._is_blocked:
+            return
+        if not (self._is_blocked or self._counted_bytes or session.awaits_login):
+            self._set_timer(None)
+        elif self._timer is None:
+            self._set_timer(STALL_S_MAX)
+        self._woken = self._loop.create_future()
+        await self._woken
+
+    def _wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+
+    def _send(self, data: bytes) -> None:
+        if data and not self._transport.is_closing():
+            self._transport.write(data)
+
+    def _regulate(self, session: Session) -> None:
+        """Count the input that waits, and stop or resume reading."""
+        held_bytes = session.held_bytes
+        is_large = held_bytes > FREE_BYTES
+        if is_large or self._counted_bytes:
+            has_grown = held_bytes - FREE_BYTES > self._counted_bytes
+            self._count(max(held_bytes - FREE_BYTES, 0))
+            if has_grown and self._totals.input_bytes > self._api.memory_bytes_max:
+                self._is_over_limit = True
+        takes_more = (
+            self._is_blocked
+            and held_bytes < self._api.config.object_bytes_max
+            and not session.awaits_login
+        )
+        pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
+        self._read(not pauses)
+
+    def _count(self, size_bytes: int) -> None:
+        self._totals.input_bytes += size_bytes - self._counted_bytes
+        self._counted_bytes = size_bytes
+
+    def _read(self, is_wanted: bool) -> None:
+        if self._is_paused == is_wanted and not (self._has_ended or self._transport.is_closing()):
+            self._is_paused = not is_wanted
+            (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
+
+    def _set_timer(self, delay_s: float | None) -> None:
+        """Drop the connection after so long; None for never."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if delay_s is not None:
+            self._timer = self._loop.call_later(delay_s, self._transport.abort)
+
+    def _close(self) -> None:
+        transport = self._transport
+        if transport.is_closing():
+            return
+        self._set_timer(STALL_S_MAX if transport.get_write_buffer_size() else LINGER_S)
+        if self._has_ended or self._clients.is_stopped or not transport.can_write_eof():
+            transport.close()
+        else:
+            self._read(True)
+            with suppress(OSError):  # the client has gone
+                transport.write_eof()

@@ -1,0 +1,179 @@
+"""Splits a client's bytes into commands: arrays of strings, or inline commands. Pure.
+
+hiredis would be faster, but it refuses inline commands, and allocates whatever a header claims.
+Here memory is taken only by bytes that have arrived. The result never depends on how they were cut.
+"""
+
+import re
+from typing import Final, NamedTuple
+
+from dynamo.core.datatypes.content import parse_number
+
+WORD_BYTES: Final = 64
+"""What a word takes in memory besides its own bytes."""
+
+_HEADER_BYTES_MAX: Final = 24  # a mark, a number of 64 bits, CRLF
+_ARRAY, _STRING = b"*$"
+_LENGTHS: Final = {b"%d" % length: length for length in range(1024)}
+
+_INLINE_WORD: Final = re.compile(
+    rb"""([^\s"']*+) (?: "((?:[^"\\]|\\.)*+)" | '((?:\\'|[^'])*+)' )? (?:\s+|\Z)""",
+    re.VERBOSE | re.DOTALL,
+)
+_ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
+_ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+
+
+class Limits(NamedTuple):
+    """The bounds of one command.
+
+    Attributes:
+        words_max: its name and its arguments.
+        bytes_max: of all its words, each with `WORD_BYTES`.
+        line_bytes_max: of an inline command.
+    """
+
+    words_max: int
+    bytes_max: int
+    line_bytes_max: int
+
+
+class Malformed(Exception):
+    """The input breaks the protocol or a limit. Nothing after it can be read."""
+
+
+class Parser:
+    """Takes bytes as they arrive, and gives out one command at a time.
+
+    Attributes:
+        command_bytes: of the command that is being read or was given out last, as `Limits` counts.
+    """
+
+    def __init__(self) -> None:
+        self.command_bytes = 0
+        self._data = b""
+        self._at = 0
+        self._chunks: list[bytes] = []  # not joined to `_data` until they complete something
+        self._chunks_bytes = 0
+        self._wanted_bytes = 1  # from `_at` on, before it is worth looking again
+        self._words: list[bytes] = []
+        self._words_left = 0
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of all that was fed and is not given out."""
+        return self._chunks_bytes + len(self._data) + (self._words_left and self.command_bytes)
+
+    @property
+    def has_input(self) -> bool:
+        """Whether `take` may get any further."""
+        return len(self._data) - self._at + self._chunks_bytes >= self._wanted_bytes
+
+    def feed(self, data: bytes) -> None:
+        """Add bytes that have arrived."""
+        if self._chunks and len(self._chunks[-1]) + len(data) < 1024:  # no object for each byte
+            self._chunks[-1] += data
+        else:
+            self._chunks.append(data)
+        self._chunks_bytes += len(data)
+
+    def take(self, limits: Limits) -> list[bytes] | None:
+        """The words of the next command, none for an empty one; None if it is not complete.
+
+        Raises:
+            Malformed: it is no command, or exceeds the limits.
+        """
+        while self.has_input:
+            if len(self._data) - self._at < self._wanted_bytes:
+                self._data, self._at = b"".join([self._data[self._at :], *self._chunks]), 0
+                self._chunks, self._chunks_bytes = [], 0
+            self._wanted_bytes = 1
+            words = self._parse(limits)
+            if words is None or self._at == len(self._data):
+                self._data, self._at = self._data[self._at :], 0
+            if words is not None:
+                return words
+        return None
+
+    def _parse(self, limits: Limits) -> list[bytes] | None:
+        data = self._data
+        if not self._words_left:
+            self.command_bytes = 0
+            if data[self._at] != _ARRAY:
+                return self._inline(limits)
+            count, start = self._header("multibulk")
+            if not start:
+                return None
+            if count > limits.words_max:
+                raise Malformed(f"invalid multibulk length: the most is {limits.words_max}")
+            self._at, self._words, self._words_left = start, [], max(count, 0)
+        while self._words_left:
+            if self._at == len(data):
+                return None
+            if data[self._at] != _STRING:
+                raise Malformed(f"expected '$', got '{chr(data[self._at])}'")
+            length, start = self._header("bulk")
+            if not start:
+                return None
+            size_bytes, end = self.command_bytes + length + WORD_BYTES, start + length
+            if length < 0:
+                raise Malformed("invalid bulk length")
+            if size_bytes > limits.bytes_max:
+                raise Malformed(
+                    f"invalid bulk length: a command has {limits.bytes_max} bytes at most"
+                )
+            if end + 2 > len(data):
+                self._wanted_bytes = end + 2 - self._at
+                return None
+            if data[end : end + 2] != b"\r\n":
+                raise Malformed("a string is longer than its length says")
+            self._words.append(data[start:end])
+            self._at, self.command_bytes = end + 2, size_bytes
+            self._words_left -= 1
+        words, self._words = self._words, []
+        return words
+
+    def _header(self, what: str) -> tuple[int, int]:
+        """The number in the next line, and where the line after it starts; 0 if it has no end."""
+        data, at = self._data, self._at
+        end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
+        if end < 0 and len(data) - at < _HEADER_BYTES_MAX:
+            self._wanted_bytes = len(data) - at + 1
+            return 0, 0
+        digits = data[at + 1 : max(end, 0)]
+        number = _LENGTHS.get(digits) or parse_number(digits)
+        if number is None:
+            raise Malformed(f"invalid {what} length")
+        return number, end + 2
+
+    def _inline(self, limits: Limits) -> list[bytes] | None:
+        data, at = self._data, self._at
+        end = data.find(b"\n", at, at + limits.line_bytes_max)
+        if end < 0:
+            if len(data) - at >= limits.line_bytes_max:
+                raise Malformed("too big inline request")
+            self._wanted_bytes = len(data) - at + 1
+            return None
+        words = _split(data[at:end].strip())
+        self._at, self.command_bytes = end + 1, end - at + WORD_BYTES * len(words)
+        if len(words) > limits.words_max or self.command_bytes > limits.bytes_max:
+            raise Malformed("too big inline request")
+        return words
+
+
+def _split(line: bytes) -> list[bytes]:
+    """The words of an inline command, with the quotes and escapes of `redis-cli`."""
+    words, at = [], 0
+    while at < len(line):
+        found = _INLINE_WORD.match(line, at)
+        if found is None:
+            raise Malformed("unbalanced quotes in request")
+        bare, double, single = found.groups(b"")
+        words.append(bare + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'"))
+        at = found.end()
+    return words
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    code = found[1]
+    return bytes([int(code[1:], 16)]) if len(code) == 3 else _ESCAPED.get(code, code)

@@ -1,0 +1,67 @@
+"""Runs the plans of several commands as one batch of the store."""
+
+from collections.abc import Sequence
+
+from dynamo.api.batches import Done, Job, Outcome, failure_of, is_read
+from dynamo.core.datatypes.operations import Operation
+from dynamo.core.ids import Key
+from dynamo.errors import DynamoError, QuorumError
+from dynamo.resp.commands.command import TIMEOUT_S, Client, Plan
+from dynamo.resp.failures import reply_to
+from dynamo.resp.replies import Failure, Reply
+
+
+async def run(client: Client, plans: Sequence[Plan]) -> list[Reply]:
+    """The reply to each plan. The steps of a plan for one key are one update."""
+    of_plans = [_jobs(plan) for plan in plans]
+    jobs = [job for some in of_plans for job in some]
+    done = await client.api.batches.run(jobs, TIMEOUT_S, client.memory) if jobs else []
+    replies, at = [], 0
+    for plan, some in zip(plans, of_plans, strict=True):
+        replies.append(_reply(client, plan, some, done[at : at + len(some)]))
+        at += len(some)
+    return replies
+
+
+def joined(plans: Sequence[Plan]) -> Plan:
+    """The plan of an EXEC, whose reply has those of all plans, or is one error if a key fails."""
+
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        rest = iter(outcomes)
+        return [plan.render([next(rest) for _ in plan.steps]) for plan in plans]
+
+    return Plan([step for plan in plans for step in plan.steps], render)
+
+
+def writes(plan: Plan) -> bool:
+    """Whether a plan may change a key."""
+    return not is_read([operation for _, operation in plan.steps])
+
+
+def failure(client: Client, error: Failure | DynamoError) -> Failure:
+    """The reply to a command that raised an error."""
+    if isinstance(error, Failure):
+        return error.with_traceback(None)
+    if isinstance(error, QuorumError):
+        client.api.cluster.explain(error)
+    return reply_to(error)
+
+
+def _jobs(plan: Plan) -> list[Job]:
+    by_key: dict[Key, list[Operation]] = {}
+    for key, operation in plan.steps:
+        by_key.setdefault(key, []).append(operation)
+    return list(by_key.items())
+
+
+def _reply(client: Client, plan: Plan, jobs: Sequence[Job], done: Sequence[Done]) -> Reply:
+    if len(done) == 1 and not isinstance(done[0], DynamoError):  # most commands
+        return plan.render(done[0])
+    if (error := failure_of(jobs, done)) is not None:
+        return failure(client, error)
+    by_key = {
+        key: iter(outcomes)
+        for (key, _), outcomes in zip(jobs, done, strict=True)
+        if not isinstance(outcomes, DynamoError)
+    }
+    return plan.render([next(by_key[key]) for key, _ in plan.steps])

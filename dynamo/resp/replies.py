@@ -1,0 +1,85 @@
+"""Replies as Python values, and their bytes in RESP2 and RESP3. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+_COPIED_BYTES_MAX: Final = 256
+"""A longer string stays a piece of its own, so that a reply can be measured before it is made."""
+
+_ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
+
+
+class Failure(Exception):
+    """An error reply, which is raised or returned. Its text begins with a code such as ERR."""
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """A simple string."""
+
+    text: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Prose:
+    """A text for people, which RESP3 marks as such."""
+
+    text: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Members:
+    """A set."""
+
+    members: Sequence[bytes]
+
+
+Reply: TypeAlias = (
+    "bytes | int | Status | Failure | Prose | Members | Sequence[Reply]"
+    " | Mapping[bytes, Reply] | None"
+)
+
+OK: Final = Status(b"OK")
+
+
+def quoted(word: bytes) -> str:
+    """A client's word for the text of a `Failure`, which gives the same bytes back."""
+    return word[:128].decode("utf-8", "surrogateescape")
+
+
+def encode(reply: Reply, protocol: int, pieces: list[bytes]) -> None:
+    """Append the bytes of a reply in version 2 or 3 of the protocol."""
+    match reply:
+        case bytes():
+            if len(reply) <= _COPIED_BYTES_MAX:
+                pieces.append(b"$%d\r\n%b\r\n" % (len(reply), reply))
+            else:
+                pieces += (b"$%d\r\n" % len(reply), reply, b"\r\n")
+        case Status():
+            pieces.append(b"+%b\r\n" % reply.text)
+        case int():
+            pieces.append(b":%d\r\n" % reply)
+        case None:
+            pieces.append(b"_\r\n" if protocol == 3 else b"$-1\r\n")
+        case Failure():
+            text = str(reply).encode("utf-8", "surrogateescape")
+            pieces.append(b"-%b\r\n" % text.translate(_ONE_LINE))
+        case Prose(text) if protocol == 3:
+            pieces.append(b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text))
+        case Prose(text):
+            encode(text, protocol, pieces)
+        case Members(members):
+            pieces.append((b"~%d\r\n" if protocol == 3 else b"*%d\r\n") % len(members))
+            for member in members:
+                encode(member, protocol, pieces)
+        case Mapping():
+            count = len(reply)
+            pieces.append(b"%%%d\r\n" % count if protocol == 3 else b"*%d\r\n" % (2 * count))
+            for name, value in reply.items():
+                encode(name, protocol, pieces)
+                encode(value, protocol, pieces)
+        case _:
+            pieces.append(b"*%d\r\n" % len(reply))
+            for element in reply:
+                encode(element, protocol, pieces)

@@ -1,0 +1,54 @@
+"""The Redis port of a node: listens, and gives each client a `Connection`."""
+
+from dynamo.api.api import Api
+from dynamo.core.figures import Count, Gauge
+from dynamo.listener import Listener
+from dynamo.ports import redis_port
+from dynamo.resp.connection import Clients, Connection, Totals
+
+
+class RespServer:
+    """Serves one node to Redis clients.
+
+    Attributes:
+        totals: of its connections.
+    """
+
+    def __init__(self, api: Api, clients: Clients, backlog: int) -> None:
+        """Called on the running loop; `start` listens.
+
+        Args:
+            api: what is served.
+            clients: the connections of all doors; whoever owns them ends them.
+            backlog: the most connections that wait to be accepted.
+        """
+        self.totals = totals = Totals()
+        self._port = redis_port(api.config)
+        self._listener = Listener(lambda: Connection(api, clients, totals), backlog, api.tls)
+        api.admin.statistics.add(
+            [
+                Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),
+                Count("redis_commands", "commands of Redis clients", lambda: totals.commands),
+            ]
+        )
+
+    @property
+    def port(self) -> int:
+        """The port that is listened on."""
+        port: int = self._listener.sockets[0].getsockname()[1]
+        return port
+
+    async def start(self) -> None:
+        """Listen.
+
+        Raises:
+            StartupError: the address cannot be listened on.
+        """
+        try:
+            await self._listener.open(self._port.address)
+        except OSError as error:
+            raise self._port.explain(error) from error
+
+    async def stop(self) -> None:
+        """Take no more connections."""
+        await self._listener.close()

@@ -1,0 +1,241 @@
+"""The commands of one client, from its bytes to those of the replies: logins, pipelines, MULTI.
+
+Commands that have arrived together are run as one batch, and answered in their order. Those for one
+key keep their order; those for different keys run side by side, so another client may see two keys
+change in another order.
+"""
+
+from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
+from dynamo.resp import plans
+from dynamo.resp.commands.command import Client, Plan, Words, ready
+from dynamo.resp.commands.table import Command, find
+from dynamo.resp.parser import Limits, Malformed, Parser
+from dynamo.resp.replies import OK, Failure, Reply, Status, encode
+
+BATCH_MAX: Final = 64
+"""Commands of a pipeline that are run together."""
+
+WORDS_MAX: Final = 2**16
+"""Of a command, and of all commands of a MULTI together."""
+
+BEFORE_LOGIN: Final = Limits(words_max=10, bytes_max=4096, line_bytes_max=4096)
+"""Enough for HELLO with a user, a password and a name."""
+
+_LINE_BYTES_MAX: Final = 64 * 1024
+_BESIDE_VALUE_BYTES: Final = 2**20  # a command may be so much larger than the largest object
+_SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for answers
+
+_OF_HTTP: Final = (b"post", b"host:")
+"""A web page can make a browser send a request whose body has commands. These come before it."""
+
+_QUEUED: Final = Status(b"QUEUED")
+_ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
+
+
+@dataclass(slots=True)
+class _Transaction:
+    """The commands since a MULTI."""
+
+    queued: list[tuple[Command, Words]] = field(default_factory=list)
+    needs: set[Permission] = field(default_factory=set)
+    words: int = 0
+    size_bytes: int = 0
+    is_aborted: bool = False
+
+
+class Session:
+    """Answers what a client sends.
+
+    Attributes:
+        commands: how many were answered.
+        is_stopping: commands are refused, since the node shuts down.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.commands = 0
+        self.is_stopping = False
+        self._client = client
+        self._logins = client.api.logins
+        self._parser = Parser()
+        self.feed = self._parser.feed
+        bytes_max = client.api.config.object_bytes_max + _BESIDE_VALUE_BYTES
+        self._limits = Limits(WORDS_MAX, bytes_max, _LINE_BYTES_MAX)
+        self._transaction: _Transaction | None = None
+        self._put_back: Words | None = None  # has to wait for the batch before it
+        self._batch_bytes = 0
+
+    @property
+    def has_input(self) -> bool:
+        """Whether `answer` may have something to do."""
+        return self._put_back is not None or self._parser.has_input
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of all input that is not answered or waits for an EXEC."""
+        queued_bytes = self._transaction.size_bytes if self._transaction else 0
+        return self._parser.held_bytes + self._batch_bytes + queued_bytes
+
+    @property
+    def is_in_multi(self) -> bool:
+        """Whether commands are being queued."""
+        return self._transaction is not None
+
+    @property
+    def awaits_login(self) -> bool:
+        """Whether the client has to log in, and has not."""
+        return self._logins.is_required and self._client.credentials is None
+
+    async def answer(self) -> bytes:
+        """Run the next batch of commands. Returns their replies, which `Client.memory` holds."""
+        client, batch = self._client, list[Plan]()
+        for _ in range(BATCH_MAX):
+            command = None
+            try:
+                if (words := self._next()) is None:
+                    break
+                if not words:
+                    continue
+                command = find(words)
+                if command.run is not None and batch:
+                    self._put_back = words
+                    break
+                if check := self._check(command, words):
+                    await check
+                if command.run is not None and self._transaction is None:
+                    return await self._answer_alone(command, words)
+                batch.append(self._plan(command, words))
+            except (Failure, DynamoError) as error:
+                batch.append(ready(plans.failure(client, error)))
+                self._abort(command)
+            if client.is_leaving:
+                break
+        return self._encoded(await plans.run(client, batch), batch)
+
+    def _next(self) -> Words | None:
+        if (words := self._put_back) is not None:
+            self._put_back = None
+            return words
+        try:
+            words = self._parser.take(BEFORE_LOGIN if self.awaits_login else self._limits)
+            if words and words[0].lower() in _OF_HTTP:
+                raise Malformed("this port speaks the Redis protocol, not HTTP")
+        except Malformed as error:
+            self._client.is_leaving = True
+            when = " before a login" if self.awaits_login else ""
+            raise Failure(f"ERR Protocol error: {error}{when}") from None
+        if words is not None:
+            self._batch_bytes += self._parser.command_bytes
+        return words
+
+    def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
+        """Raise if a command may not be run, now or when the result is awaited."""
+        client = self._client
+        if self.is_stopping:
+            raise NotReady("this node is stopping")
+        if command.needs is None:
+            return None
+        needs = command.needs_for(words)
+        if command.name == "exec" and self._transaction:  # a grant may be revoked meanwhile
+            needs = sorted(self._transaction.needs)
+        if needs and not self.awaits_login:
+            client.api.databases.require_usable()
+        scope = _ALL_DATABASES if command.is_for_all else client.database
+        return self._logins.check(client.credentials, client.origin, needs, scope)
+
+    async def _answer_alone(self, command: Command, words: Words) -> bytes:
+        assert command.run is not None
+        try:
+            reply = await command.run(self._client, words)
+        except DynamoError as error:
+            error.definite |= Permission.DELETE not in (command.needs or ())  # it only reads
+            raise
+        return self._encoded([reply], [ready(reply)])
+
+    # -- MULTI -----------------------------------------------------------------------------------
+
+    def _plan(self, command: Command, words: Words) -> Plan:
+        transaction = self._transaction
+        if command.plan is not None and transaction is None:
+            return command.plan(self._client, words)
+        match command.name:
+            case "quit":
+                self._client.is_leaving = True
+            case "multi" if transaction is None:
+                self._transaction = _Transaction()
+            case "multi":
+                return ready(Failure("ERR MULTI calls can not be nested"))
+            case _ if transaction is None:
+                raise Failure(f"ERR {command.name.upper()} without MULTI")
+            case "discard":
+                self._transaction = None
+            case "exec":
+                self._transaction = None
+                return self._execution(transaction)
+            case _:
+                self._queue(transaction, command, words)
+                return ready(_QUEUED)
+        return ready(OK)
+
+    def _queue(self, transaction: _Transaction, command: Command, words: Words) -> None:
+        if command.plan is None:
+            raise Failure(
+                f"ERR {command.name.upper()} is not supported inside MULTI; send it alone"
+            )
+        if transaction.is_aborted:
+            return
+        transaction.words += len(words)
+        transaction.size_bytes += self._parser.command_bytes
+        self._batch_bytes -= self._parser.command_bytes
+        if transaction.words > WORDS_MAX or transaction.size_bytes > self._limits.bytes_max:
+            raise Failure(
+                f"ERR a MULTI has at most {WORDS_MAX} words and {self._limits.bytes_max} bytes"
+            )
+        transaction.queued.append((command, words))
+        transaction.needs.update(command.needs_for(words))
+
+    def _abort(self, failed: Command | None) -> None:
+        """After an error inside a MULTI, its EXEC runs nothing. A refused EXEC ends it too."""
+        if failed is not None and failed.name in ("exec", "discard"):
+            self._transaction = None
+        elif self._transaction is not None:
+            self._transaction = _Transaction(is_aborted=True)
+
+    def _execution(self, transaction: _Transaction) -> Plan:
+        if transaction.is_aborted:
+            raise Failure("EXECABORT Transaction discarded because of previous errors.")
+        self._batch_bytes += transaction.size_bytes
+        all_plans = []
+        for command, words in transaction.queued:
+            assert command.plan is not None, "others are not queued"
+            try:
+                all_plans.append(command.plan(self._client, words))
+            except (Failure, DynamoError) as error:
+                all_plans.append(ready(plans.failure(self._client, error)))
+        return plans.joined(all_plans)
+
+    # -- replies ---------------------------------------------------------------------------------
+
+    def _encoded(self, replies: Sequence[Reply], batch: Sequence[Plan]) -> bytes:
+        """The bytes of replies. From here on they take the memory of the values that were read."""
+        client, pieces = self._client, list[bytes]()
+        client.memory.release()
+        for reply, plan in zip(replies, batch, strict=True):
+            start = len(pieces)
+            encode(reply, client.protocol, pieces)
+            if (size_bytes := sum(map(len, pieces[start:]))) <= _SMALL_BYTES:
+                continue
+            try:
+                client.memory.add(size_bytes)
+            except DynamoError as error:
+                del pieces[start:]
+                doubt = OutcomeUnknown(f"the command was run, but {error}")
+                encode(plans.failure(client, doubt if plans.writes(plan) else error), 2, pieces)
+        self.commands += len(replies)
+        self._batch_bytes = 0
+        return b"".join(pieces)
