@@ -156,6 +156,9 @@ def _print(seen: _Seen) -> None:
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
         console.print(printable(line))
+    if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
+        said = f"Other machines reach {listed(exposed)} without a login or certificate"
+        console.print(printable(f"{said}; see docs/security.md."))
 
 
 def _state(member: Member, one: NodeHealth | None, seen: _Seen) -> str:

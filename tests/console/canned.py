@@ -11,7 +11,8 @@ from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
 
 async def thirty_nodes(tab):
     moving = Moving(partitions=20, waits={"n17": "does not answer"})
-    now = situation(30, down=["n17"], joining=["n30"], moving=moving, n23={"room_bytes": 10**8})
+    filling = {"room_bytes": 10**8, "is_unprotected": True}
+    now = situation(30, down=["n17"], joining=["n30"], moving=moving, n23=filling)
     replicas = replicas_of([one.node for one in now.nodes[:-1]], 3)
     answers = {
         "health": Health(

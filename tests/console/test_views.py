@@ -99,6 +99,7 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await tab.open("overview")
     await expect(names).to_have_text(["n17", "n23", "n30", "n1", "n2", "n3", "n4", "n5"])
     await tab.shows("dynamo cluster upgrade")
+    await tab.shows("reach n23 without a login")
     await tab.click("Show all 30 nodes")
     await expect(names).to_have_count(30)
 

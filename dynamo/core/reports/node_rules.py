@@ -12,6 +12,7 @@ LATELY: Final = f"in the last {RECENT_MIN} min"
 STALLED_S: Final = 1.5
 SLOW_MS: Final = 250
 CLOCK_ERROR_S_MAX: Final = 1.0
+CERTIFICATE_DAYS_MIN: Final = 30
 
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """The median of fewer requests says too little about a node."""
@@ -113,7 +114,7 @@ def identities(seen: Evidence) -> Iterator[Finding]:
             "Nodes were removed on both sides of a split",
             f"{listed(rivals)} went on apart, and may have writes that this cluster lacks.",
             "No. The smaller side stops, and its writes are only on its disks.",
-            'Keep those disks, and read "Removed on both sides" in the manual, under Members.',
+            'Keep those disks, and read "Removed on both sides" in docs/members.md.',
         )
     if strangers := seen.named(lambda vitals: vitals.strangers):
         yield Finding(
@@ -210,6 +211,24 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
             "At a cost. Where the last write wins, an earlier one may win instead.",
             f"Check the time service (NTP) of {listed(wrong)}.",
         )
+
+
+def certificates(seen: Evidence) -> Iterator[Finding]:
+    """Certificates that expire soon, and new ones that cannot be used."""
+    wait = "No. With an expired certificate a node gets no new connections."
+    to_do = "Make new ones with `dynamo cert create`; the node's log says what it refuses."
+    days = {
+        node: max(vitals.certificate_left_s, 0) // 86_400
+        for node, vitals in seen.vitals.items()
+        if vitals.certificate_left_s is not None
+    }
+    if due := {node: left for node, left in days.items() if left < CERTIFICATE_DAYS_MIN}:
+        left = many(min(due.values()), "whole day is", "whole days are")
+        said = f"{subject(due, 'needs', 'need')} a new certificate: {left} left."
+        yield Finding(Tone.WARN, "A certificate expires", said, wait, to_do, presses=True)
+    if refusing := seen.where(lambda vitals: vitals.certificate_is_refused):
+        said = f"{listed(refusing)} cannot use the new certificate files, only the old ones."
+        yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do, presses=True)
 
 
 def failed_requests(seen: Evidence) -> Iterator[Finding]:

@@ -79,6 +79,7 @@ def judge(situation: Situation) -> Verdict:
         *node_rules.silent_nodes(seen),
         *node_rules.idle_nodes(seen),
         *node_rules.wrong_clocks(seen),
+        *node_rules.certificates(seen),
         *replica_rules.moves(seen),
         *node_rules.failed_requests(seen),
         *replica_rules.handoff(seen),

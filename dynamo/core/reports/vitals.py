@@ -75,6 +75,9 @@ class Vitals(Struct, frozen=True, kw_only=True):
         rivals: nodes that it met in the last hour after removals on both sides of a split.
         awaited: the nodes that it has to reach before it votes and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
+        is_unprotected: other machines reach a port of it that needs no login or certificate.
+        certificate_left_s: until its certificate expires; null without one.
+        certificate_is_refused: its new certificate files are not usable.
     """
 
     unreached: Sequence[NodeId] = ()
@@ -96,6 +99,9 @@ class Vitals(Struct, frozen=True, kw_only=True):
     awaited: Sequence[NodeId] = ()
     expired: Expired = Expired()
     clock_error_s: Amount = 0
+    is_unprotected: bool = False
+    certificate_left_s: int | None = None
+    certificate_is_refused: bool = False
 
     @property
     def is_full(self) -> bool:

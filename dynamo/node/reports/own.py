@@ -51,6 +51,7 @@ class OwnReports:
         recorder, trees = self._recorder, self._stores.trees
         minute, minute_s = recorder.counted(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
+        expiry = "certificate_expires_seconds"
         return Vitals(
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counted(60 * RECENT_MIN)[0],
@@ -71,6 +72,9 @@ class OwnReports:
             awaited=sorted(self._witnesses.awaited),
             expired=self._expired(),
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
+            is_unprotected=bool(recorder.read("unprotected")),
+            certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
+            certificate_is_refused=bool(recorder.read("certificate_files_refused")),
         )
 
     def duplicates(self) -> Mapping[NodeId, str]:

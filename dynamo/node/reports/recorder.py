@@ -51,6 +51,10 @@ class Recorder(Part):
         """A figure now; 0 for those of the HTTP interface while there is none."""
         return self._readers.get(name, int)()
 
+    def has(self, name: str) -> bool:
+        """Whether there is such a figure."""
+        return name in self._readers
+
     def jobs(self) -> Mapping[str, Job]:
         return {"history": self._record}
 

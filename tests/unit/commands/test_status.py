@@ -106,6 +106,12 @@ async def test_an_upgrade_that_is_due_is_named_and_fails_no_check(node, is_due):
     assert (done.exit_code, "dynamo cluster upgrade" in done.stdout) == (0, is_due)
 
 
+async def test_an_open_port_is_named_and_fails_no_check(node):
+    is_in(node, situation(3, n2={"is_unprotected": True}))
+    done = await run("status --check", node.url)
+    assert (done.exit_code, "reach n2 without a login" in done.stdout) == (0, True)
+
+
 async def test_a_node_that_another_saw_twice_is_named_with_both_addresses(node):
     is_in(node, situation(3, n2={"duplicates": {"n3": "twin:9098"}}))
     assert "example.org:9098 and twin:9098" in (await run("status", node.url)).stdout

@@ -3,7 +3,7 @@
 import { askAgain } from "../lib/answers.js";
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
-import { clock, many } from "../lib/format.js";
+import { clock, listed, many } from "../lib/format.js";
 import { encode } from "../lib/names.js";
 import { prose, sign } from "../lib/widgets.js";
 import { backlog } from "./backlog.js";
@@ -18,6 +18,7 @@ function verdictCard({ health, isOld, mayWrite }) {
   const { verdict } = health;
   const question = (text, ...reply) => h("div", h("dt", text), h("dd", reply));
   const gone = mayWrite && !isOld && health.nodes.find((one) => one.node === verdict.removable);
+  const exposed = health.nodes.filter((one) => one.vitals?.is_unprotected).map((one) => one.node);
   return h(
     `section.state.${verdict.tone}`,
     h(
@@ -43,6 +44,12 @@ function verdictCard({ health, isOld, mayWrite }) {
       ),
     ),
     verdict.also.length > 0 && h("ul.also", verdict.also.map(finding)),
+    exposed.length > 0 &&
+      h(
+        "p.note",
+        `Other machines reach ${listed(exposed)} without a login or certificate; `,
+        "see docs/security.md.",
+      ),
   );
 }
 
