@@ -15,12 +15,13 @@ from typing import Final, Self
 
 import msgspec
 
-from chaos.model.modes import Mode
+from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Action, Operation, Outcome
 from chaos.model.values import Named, text_of
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused, Unavailable
+from dynamo.client.options import UpdateOptions
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
@@ -259,7 +260,31 @@ class LabClient:
             note=note,
         )
         door = self._bucket(node, mode, bucket, on_receipt)
+        if mode.conflicts.is_datatype:
+            return await self._merged(asked, door, mode)
         return await self._shown(asked, door.get(key, r=mode.r, sloppy_quorum=mode.sloppy))
+
+    async def add(
+        self, mode: Mode, workload: str, bucket: str, key: str, node: str, *, intended_s: float
+    ) -> Reply:
+        """Add 1 to a counter, or a new member to a set; the history has it as a PUT."""
+        name = f"{self.name}:{self.history.next_number(self.name)}"
+        asked = self.history.invoke(
+            self,
+            Action.PUT,
+            mode,
+            workload=workload,
+            bucket=bucket,
+            key=key,
+            node=node,
+            intended_s=intended_s,
+            written=name,
+        )
+        door = self._bucket(node, mode, bucket)
+        how = UpdateOptions(w=mode.w, dw=mode.w, sloppy_quorum=mode.sloppy)
+        if mode.conflicts is Conflicts.COUNTER:
+            return await self._done(asked, door.counter(key).increment(**how))
+        return await self._done(asked, door.set(key).add(name, **how))
 
     async def put(
         self,
@@ -412,6 +437,18 @@ class LabClient:
             shown_deleted=is_deleted,
         )
         return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=found.context)
+
+    async def _merged(self, asked: Operation, door: BucketClient, mode: Mode) -> Reply:
+        """The reply to a read of a data type: the number of a counter, or the members of a set."""
+        key = door.counter if mode.conflicts is Conflicts.COUNTER else door.set
+        try:
+            found = await key(asked.key).get(r=mode.r, sloppy_quorum=mode.sloppy)
+        except DynamoError as error:
+            return self._failed(asked, error)
+        value = found.value
+        shown = (str(value),) if isinstance(value, int) else tuple(sorted(value))
+        self.history.end(asked, Outcome.OK, status=200 if found.exists else 404, shown=shown)
+        return Reply(index=asked.index, outcome=Outcome.OK, shown=shown)
 
     async def _done(self, asked: Operation, work: Awaitable[object]) -> Reply:
         """The reply to a request that shows nothing."""

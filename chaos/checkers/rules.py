@@ -5,6 +5,7 @@ from typing import Final
 
 from chaos.checkers import (
     convergence,
+    datatypes,
     health,
     hints,
     honesty,
@@ -26,11 +27,6 @@ _OF_SIBLINGS: Final[Sequence[Callable[[Trial], RuleOutcome]]] = (
     sibling_sets.check,
     resurrection.check,
 )
-_OF_ALL: Final[Sequence[Callable[[Trial], RuleOutcome]]] = (
-    convergence.check,
-    integrity.check,
-    honesty.check,
-)
 
 
 def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutcome, ...]:
@@ -50,11 +46,14 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         outcomes += [check(trial) for check in _OF_SIBLINGS]
     if Conflicts.LWW in conflicts:
         outcomes.append(last_write_wins.check(trial))
-    if overlap.overlapping(trial) & asked:
-        outcomes.append(overlap.check(trial))
-    outcomes += [check(trial) for check in _OF_ALL]
-    if trial.last_reads:
-        outcomes.append(last_reads.check(trial))
+    if any(kind.is_datatype for kind in conflicts):  # their values are not what anybody wrote
+        outcomes += [datatypes.check(trial), convergence.check(trial)]
+    else:
+        if overlap.overlapping(trial) & asked:
+            outcomes.append(overlap.check(trial))
+        outcomes += [convergence.check(trial), integrity.check(trial), honesty.check(trial)]
+        if trial.last_reads:
+            outcomes.append(last_reads.check(trial))
     is_counted = not any(fault.kind == "wipe" for fault in trial.head.faults)
     outcomes.append(hints.check(trial, exact=is_counted, may_expire=hints_may_expire))
     outcomes.append(health.check(trial))

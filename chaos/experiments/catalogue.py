@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from chaos.errors import SettingError
 from chaos.experiments.baseline import Baseline
 from chaos.experiments.cart import CartSplit
+from chaos.experiments.datatypes import DataTypes
 from chaos.experiments.deletes import Deletes
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.expiry import Expiry
@@ -65,6 +66,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     GrowthInSplit(),
     ReplacedNode(),
     Expiry(),
+    DataTypes(),
     Matrix(),
 )
 

@@ -20,10 +20,21 @@ class Conflicts(enum.StrEnum):
     LWW = "lww"
     """The last by the clocks of the nodes stays, the others are dropped."""
 
+    COUNTER = "counter"
+    SET = "set"
+    """The keys are data types, which the store merges."""
+
+    @property
+    def is_datatype(self) -> bool:
+        """Whether clients send operations, and not values."""
+        return self in (Conflicts.COUNTER, Conflicts.SET)
+
 
 BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
     Conflicts.SIBLINGS.value: {"allow_mult": True},
     Conflicts.LWW.value: {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
+    Conflicts.COUNTER.value: {"datatype": "counter"},
+    Conflicts.SET.value: {"datatype": "set"},
 }
 
 

@@ -1,0 +1,39 @@
+"""The rule for counters and sets, on recordings that are made up."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers import datatypes
+from chaos.checkers.rules import standard
+from chaos.model.findings import Verdict
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Outcome
+from tests.unit.chaos.experiments.recordings import Cut
+
+OUTCOMES = {"acknowledged": Outcome.OK, "unknown": Outcome.INFO, "failed": Outcome.FAIL}
+
+
+@pytest.mark.parametrize(
+    ("datatype", "shown", "verdict"),
+    [
+        (Conflicts.COUNTER, (), Verdict.FAIL),
+        (Conflicts.COUNTER, ("1",), Verdict.PASS),
+        (Conflicts.COUNTER, ("2",), Verdict.PASS),
+        (Conflicts.COUNTER, ("3",), Verdict.FAIL),
+        (Conflicts.SET, ("acknowledged",), Verdict.PASS),
+        (Conflicts.SET, ("acknowledged", "unknown"), Verdict.PASS),
+        (Conflicts.SET, ("unknown",), Verdict.FAIL),
+        (Conflicts.SET, ("acknowledged", "failed"), Verdict.FAIL),
+        (Conflicts.SET, None, Verdict.INVALID),
+    ],
+)
+def test_the_end_has_what_was_acknowledged_and_nothing_that_failed(datatype, shown, verdict):
+    cut = Cut(mode=Mode(r=2, w=2, sloppy=True, conflicts=datatype))
+    cut.asks("A", Action.PUT, [1.0, 2.0, 3.0])
+    cut.operations = [
+        replace(update, written=name, outcome=outcome)
+        for update, (name, outcome) in zip(cut.operations, OUTCOMES.items(), strict=True)
+    ]
+    read = replace(cut.operations[0], action=Action.GET, written=None, shown=shown)
+    trial = replace(cut.trial(), last_reads=() if shown is None else (read,))
+    assert {one.rule: one.verdict for one in standard(trial)}[datatypes.RULE] is verdict
