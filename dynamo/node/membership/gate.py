@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dynamo.core.cluster.facts import MEMBER, PLACEMENT, PROPERTIES, TYPE, Fact
+from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import Mark
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.standing import (
@@ -44,13 +44,21 @@ STRANGER_SHOWN_S: Final = 10.0
 RIVAL_SHOWN_S: Final = 3600.0
 """How long each is reported after the last handshake. Rivals stop, but their data is still due."""
 
+_MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
+
+_RIVALS: Final = (
+    "the side of {me} and the side of {peer} have removed nodes of each other; the smaller side"
+    ' stops and keeps its data: see "Removed on both sides" in the manual'
+)
+
 
 class Gate(Part):
     """Judges the other end of each handshake.
 
     Attributes:
         answers: the standing of each peer when it last accepted a connection of this node.
-        on_change: called when connections may have to end; `is_refused` says which.
+        on_change: called after a new placement, a removal, or when this node is shut out.
+            `is_refused` says which connections must end then.
     """
 
     def __init__(
@@ -143,7 +151,7 @@ class Gate(Part):
         has_identity = placement is not None and (
             placement.has_grown
             or self._engine.count(Table.OBJECTS)
-            or any(fact.name[:1] in (PROPERTIES, TYPE) for fact in self._view.facts)
+            or any(fact.name[:1] not in _MADE_BY_FOUNDING for fact in self._view.facts)
         )
         return placement.born_ms if placement and has_identity else None
 
@@ -229,7 +237,7 @@ class Gate(Part):
 
     def _refuse_stranger(self, peer: NodeId, *, is_answer: bool) -> str:
         refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
-        if is_answer:
+        if is_answer and not self._view.is_removed(peer):
             self._strangers_s[peer] = self._clock_s()
         return refusal
 
@@ -248,9 +256,3 @@ class Gate(Part):
         self._smaller_s = now_s if is_smaller else -math.inf
         if is_smaller and now_s - self._smaller_since_s >= YIELD_S:
             self._shut_out(_RIVALS.format(me=self._view.me, peer=peer))
-
-
-_RIVALS: Final = (
-    "the side of {me} and the side of {peer} have removed nodes of each other; the smaller side"
-    ' stops and keeps its data: see "Removed on both sides" in the manual'
-)

@@ -156,7 +156,8 @@ class OwnRecord(Part):
         """Check the published record and the refusals of other nodes; to be called often."""
         self._correct()
         now_s = self._clock_s()
-        if (seeds := self._gate.strangers) and not self._view.placement.has_grown:
+        placement = self._view.ring.placement
+        if placement and not placement.has_grown and (seeds := self._gate.strangers):
             self._displaced = (
                 f"{self._view.me} has founded a cluster of its own, and its seed {seeds[0]} is of"
                 " another; to join that, start it with an empty data directory; to keep its own,"

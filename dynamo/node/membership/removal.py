@@ -54,9 +54,8 @@ class Removal(Part):
         vacated = [one.node_id for one in view.membership.all() if one.rpc not in in_use]
         rivals = [node for node in self._gate.rivals if view.is_removed(node)]
         self._probes += 1
-        for node in sorted(
-            {nodes[self._probes % len(nodes)] for nodes in (vacated, rivals) if nodes}
-        ):
+        due = {nodes[self._probes % len(nodes)] for nodes in (vacated, rivals) if nodes}
+        for node in sorted(due):
             with contextlib.suppress(PeerError):
                 (await self._peers.dial(node)).abort()
 

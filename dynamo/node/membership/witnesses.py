@@ -5,7 +5,7 @@ since then (`core/cluster/lineage.py`). A node with an empty disk cannot see it 
 they were removed. Both are found out by *witnesses*: voters that have accepted this node's
 handshake since it started, and whose placement and removals it has learnt.
 
-A node has enough witnesses when it could not form a majority with all the other voters. Then every
+A node has enough witnesses when it could not form a majority with the remaining voters. Then every
 majority that it has ever been part of has a witness in it, and so has every majority that went on
 without it. Until then it serves, but
 
@@ -44,11 +44,11 @@ class Witnesses:
         self._view = view
         self._gate = gate
         self._refill = refill
-        self._reached: set[NodeId] = set()
+        self._witnesses = {view.me}
         self._born_ms: int | None = None
         view.on_return.append(self._count)
         view.on_placement.append(self._count)
-        view.on_change.append(lambda _fact: self._count())
+        gate.on_change.append(self._count)
 
     @property
     def awaited(self) -> Set[NodeId]:
@@ -56,20 +56,18 @@ class Witnesses:
         view = self._view
         if self.are_enough or view.ring.placement is None:
             return frozenset()
-        mine, answers = self._gate.standing(view.me), self._gate.answers
-        is_stored = mine.epoch == view.ring.epoch
-        # A node of release 0.1.0 has no standing, and still refuses a start that it does not know.
-        heard = {
-            n for n in self._reached if is_stored and has_caught_up(mine, answers.get(n, mine))
-        }
-        return view.placement.voters - view.removed_members() - heard - {view.me}
+        return view.placement.voters - view.removed_members() - self._witnesses
 
     def _count(self) -> None:
-        placement = self._view.ring.placement
-        self._reached |= self._view.reachable
+        view, placement = self._view, self._view.ring.placement
         if placement is None or (self.are_enough and placement.born_ms == self._born_ms):
             return
         self._born_ms, self.are_enough = placement.born_ms, False
+        mine, answers = self._gate.standing(view.me), self._gate.answers
+        if mine.epoch == placement.epoch:  # the newest placement is on disk
+            # Release 0.1.0 has no standing, but refuses a start that it does not know.
+            met = (view.reachable | answers.keys()) - self._witnesses
+            self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
         awaited = self.awaited
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
