@@ -16,9 +16,10 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.reports.divergence import Comparison, comparison_of
-from dynamo.core.reports.holdings import Held, Hints, HintsWaited, Tombstones, held_of
+from dynamo.core.reports.holdings import Held, Hints, held_of
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Holder, Member, Members, Place, RingTable, ring_table_of
+from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
@@ -55,6 +56,7 @@ class Admin:
         self.statistics = node.statistics
         self.hints = reports.own.hints
         self.tombstones = reports.own.tombstones
+        self.wait_for_hints = node.maintenance.handoff.wait
         self.divergence = node.divergence
         self.of_cluster: dict[str, Callable[[], Awaitable[Any]]] = {
             "health": reports.health,
@@ -132,16 +134,6 @@ class Admin:
                 if record.node_id in placement.members
             },
         )
-
-    async def wait_for_hints(self, timeout_s: float) -> HintsWaited:
-        """Wait until all hints that are held now are delivered, or until the time limit.
-
-        Raises:
-            Overloaded: too many callers wait already.
-        """
-        count, left = await self._node.maintenance.handoff.wait(timeout_s)
-        held = sum(left.values())
-        return HintsWaited(node=self._view.me, waited_for=count, held=held, targets=left)
 
     async def _comparison(self) -> Comparison:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)

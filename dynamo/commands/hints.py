@@ -15,6 +15,7 @@ from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
 from dynamo.commands.printing import Exit, print_json, table_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.wording import subject
 from dynamo.errors import DynamoError
 from dynamo.terminal import plain_console
 
@@ -61,7 +62,10 @@ def _print(each: _Each) -> None:
             opinion = "removed" if row.removed else "up" if row.reachable else "down"
             table.add_row(node, row.target, str(row.hints), str(row.size_bytes), oldest, opinion)
     silent = [node for node, of in each.items() if of is None]
-    none = "the nodes that answer hold no hints" if silent else "no hints are held"
+    heard = each.keys() - silent
+    none = "no hints are held"
+    if silent or len(heard) == 1:  # a node that has not joined knows no other
+        none = f"{subject(heard, 'holds', 'hold')} no hints" if heard else "no node answered"
     plain_console().print(table if table.row_count else none)
     warn_of_silence(silent)
 

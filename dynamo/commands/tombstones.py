@@ -11,7 +11,7 @@ from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import one_node
 from dynamo.commands.printing import print_json, printable, table_of
-from dynamo.core.reports.holdings import Tombstones
+from dynamo.core.reports.tombstones import Tombstones
 from dynamo.terminal import plain_console
 
 

@@ -1,4 +1,4 @@
-"""Reports of what one node holds: hints, tombstones, and its copy of a key."""
+"""Reports of what one node holds: its hints, and its copy of a key."""
 
 import hashlib
 from collections.abc import Mapping, Sequence
@@ -9,7 +9,7 @@ from msgspec import Struct
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.fields import Amount, Digest, KeyName, Whole
+from dynamo.core.reports.fields import Amount, Digest, Whole
 
 
 class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
@@ -49,50 +49,6 @@ class HintsWaited(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
     waited_for: Whole
     held: Whole
     targets: Mapping[NodeId, Whole]
-
-
-class WaitingKeys(Struct, frozen=True, kw_only=True):
-    """Deleted keys that are kept for the same reason.
-
-    Attributes:
-        keys: some of them.
-    """
-
-    reason: str
-    count: Whole
-    keys: Sequence[KeyName]
-
-
-class Expired(Struct, frozen=True, kw_only=True, rename={"size_bytes": "bytes"}):
-    """The expired keys on one node that are not collected yet.
-
-    Attributes:
-        obstacle: why none can be collected; empty if they only wait for their turn.
-    """
-
-    keys: Whole = 0
-    size_bytes: Whole = 0
-    obstacle: str = ""
-
-
-class Tombstones(Struct, frozen=True, kw_only=True):
-    """The deleted and expired keys that one node holds.
-
-    Attributes:
-        held: its tombstones.
-        owned: those of them that this node has to collect.
-        oldest_ms: since when the oldest of these waits.
-        settling_s_max: the longest that collecting one takes if nothing delays it.
-        waits: why the owned ones wait, the most frequent reason first.
-    """
-
-    node: NodeId
-    held: Whole
-    owned: Whole
-    oldest_ms: int | None
-    settling_s_max: Amount
-    waits: Sequence[WaitingKeys]
-    expired: Expired = Expired()
 
 
 class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"}):

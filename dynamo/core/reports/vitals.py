@@ -8,7 +8,8 @@ from msgspec import Struct
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.fields import Amount, Whole
-from dynamo.core.reports.holdings import Expired, KeptHints
+from dynamo.core.reports.holdings import KeptHints
+from dynamo.core.reports.tombstones import ExpiredKeys
 
 State = Literal["waiting", "joining", "receiving", "member", "leaving"]
 
@@ -97,7 +98,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     strangers: Sequence[NodeId] = ()
     rivals: Sequence[NodeId] = ()
     awaited: Sequence[NodeId] = ()
-    expired: Expired = Expired()
+    expired: ExpiredKeys = ExpiredKeys()
     clock_error_s: Amount = 0
     is_unprotected: bool = False
     certificate_left_s: int | None = None

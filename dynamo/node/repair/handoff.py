@@ -21,10 +21,10 @@ import contextlib
 import enum
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
 
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.holdings import HintsWaited
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has
 from dynamo.node.membership.cluster_view import ClusterView
@@ -60,18 +60,6 @@ class _Outcome(enum.IntEnum):
 
     UNANSWERED = enum.auto()
     """No answer, or the target is overloaded. Nothing more is sent to it in this round."""
-
-
-class Waited(NamedTuple):
-    """The result of waiting for hints.
-
-    Attributes:
-        waited_for: number of hints that were held at the start.
-        left: number of these that are still held, by target.
-    """
-
-    waited_for: int
-    left: dict[NodeId, int]
 
 
 class Handoff(Part):
@@ -134,7 +122,7 @@ class Handoff(Part):
                 self._begin(target)
         await woken(self._wake, self._interval_s)
 
-    async def wait(self, timeout_s: float) -> Waited:
+    async def wait(self, timeout_s: float) -> HintsWaited:
         """Wait until all hints that are held now are delivered, or until the time limit.
 
         If later writes are merged into a hint, it is waited for until it is gone.
@@ -158,7 +146,10 @@ class Handoff(Part):
         finally:
             self._hints.forget(backlog)
             self._waiters -= 1
-        return Waited(waited_for, dict(backlog.left))
+        left = dict(backlog.left)
+        return HintsWaited(
+            node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
+        )
 
     def _begin(self, target: NodeId) -> None:
         """Start a round for `target`, unless one is active or it cannot be reached."""

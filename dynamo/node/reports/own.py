@@ -2,10 +2,12 @@
 
 from collections.abc import Callable, Mapping
 
+from msgspec.structs import replace
+
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.reports.fields import KeyName, name_of
-from dynamo.core.reports.holdings import Expired, Hints, KeptHints, Tombstones, WaitingKeys
+from dynamo.core.reports.holdings import Hints, KeptHints
 from dynamo.core.reports.key_copies import Excerpt, excerpt_of
+from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import ClusterView
@@ -70,7 +72,7 @@ class OwnReports:
             strangers=self._gate.strangers,
             rivals=self._gate.rivals,
             awaited=sorted(self._witnesses.awaited),
-            expired=self._expired(),
+            expired=self._maintenance.expired.waiting,
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
             is_unprotected=bool(recorder.read("unprotected")),
             certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
@@ -104,26 +106,8 @@ class OwnReports:
 
     def tombstones(self) -> Tombstones:
         """The deleted and expired keys that it holds, and why they are not collected yet."""
-        found = self._maintenance.tombstones.report()
-        return Tombstones(
-            node=self._view.me,
-            held=found.held,
-            owned=found.owned,
-            oldest_ms=found.oldest_ms,
-            settling_s_max=round(found.settling_s_max, 1),
-            waits=[
-                WaitingKeys(
-                    reason=wait.reason,
-                    count=wait.count,
-                    keys=[KeyName(*name_of(key)) for key in wait.keys],
-                )
-                for wait in found.waits
-            ],
-            expired=self._expired(),
-        )
-
-    def _expired(self) -> Expired:
-        return Expired(**self._maintenance.expired.waiting._asdict())
+        expired = self._maintenance.expired.waiting
+        return replace(self._maintenance.tombstones.report(), expired=expired)
 
     def excerpts(self, key: bytes) -> list[Excerpt]:
         """Its copy of an encoded key, and its hints for it."""

@@ -78,7 +78,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from itertools import islice
 
 from dynamo.core.expiry import is_dead
-from dynamo.core.tombstones import TombstoneReport, TombstoneTally, TombstoneWait
+from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
+from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
@@ -172,12 +173,13 @@ class Tombstones(Part):
         others = owned - sum(wait.count for wait in waits)
         if others > 0:
             reason = NOT_CHECKED if self._collects else SWITCHED_OFF
-            waits.append(TombstoneWait(reason=reason, count=others, keys=[]))
+            waits.append(WaitingKeys(reason=reason, count=others, keys=[]))
         return TombstoneReport(
+            node=self._view.me,
             held=held,
             owned=owned,
             oldest_ms=waiting.oldest_ms,
-            settling_s_max=self._rounds.settling_s_max,
+            settling_s_max=round(self._rounds.settling_s_max, 1),
             waits=waits,
         )
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dynamo.core.figures import Figure, Gauge
-from dynamo.core.tombstones import ExpiredKeys
+from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.node.part import Job
 from dynamo.node.tombstones.collector import SWITCHED_OFF, Tombstones
 from dynamo.storage.tombstones import Tombstone
@@ -50,7 +50,9 @@ class Expired(Tombstones):
             keys += len(expired)
             size_bytes += sum(one.size_bytes + len(one.key) for one in expired)
         obstacle = self._rounds.obstacle if self._collects else SWITCHED_OFF
-        self.waiting = ExpiredKeys(keys, size_bytes, obstacle if keys else "")
+        self.waiting = ExpiredKeys(
+            keys=keys, size_bytes=size_bytes, obstacle=obstacle if keys else ""
+        )
 
     def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
         now_ms = self._cluster_ms()

@@ -50,13 +50,14 @@ async def test_hints_are_listed_by_who_holds_them_and_for_whom(node):
     assert shown == {"n1": [], "n2": rows, "n3": None}
 
 
-async def test_a_node_that_does_not_serve_speaks_only_for_itself(node):
-    knows(node, 2)
+@pytest.mark.parametrize("known", [1, 2])
+async def test_a_node_that_does_not_serve_speaks_only_for_itself(node, known):
+    knows(node, known)
     hold(node)
     node.says(f"GET {EACH}", status=503, body=b"joining\n")
     done = await run("hints", node.url)
-    assert "no hints are held" not in done.stdout
-    assert (done.exit_code, "no answer from n2" in done.stderr) == (0, True)
+    assert (done.exit_code, done.stdout) == (0, "n1 holds no hints\n")
+    assert ("no answer from n2" in done.stderr) == (known == 2)
 
 
 async def test_a_wait_tells_of_the_hints_and_the_silence_of_other_nodes(node):

@@ -9,7 +9,7 @@ from aiohttp.test_utils import unused_port
 from msgspec.structs import replace
 
 from dynamo.commands import status
-from dynamo.core.reports.holdings import Expired
+from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.verdict import Health, judge
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
@@ -120,7 +120,9 @@ async def test_a_node_that_another_saw_twice_is_named_with_both_addresses(node):
 
 
 async def test_expired_keys_that_wait_are_told_and_a_terminal_obeys_nothing(node):
-    expired = Expired(keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached")
+    expired = ExpiredKeys(
+        keys=12_000, size_bytes=14 * 10**6, obstacle="n3\x1b[2J cannot be reached"
+    )
     is_in(node, situation(3, down=["n3"], n2={"expired": expired}))
     said = (await run("status", node.url)).stdout
     assert "12,000 expired keys (14.0 MB)" in said

@@ -13,10 +13,11 @@ from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
-from dynamo.core.reports.holdings import Held, Hints, HintsWaited, Tombstones
+from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Members, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
+from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList

@@ -3,13 +3,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.core.reports.holdings import Expired, KeptHints
+from dynamo.core.reports.holdings import KeptHints
+from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.verdict import judge
 from dynamo.core.reports.vitals import Counts, Latencies, Moving
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}
-STUCK = Expired(keys=12_000, size_bytes=3 * 10**9, obstacle="n3 is away")
+STUCK = ExpiredKeys(keys=12_000, size_bytes=3 * 10**9, obstacle="n3 is away")
 SLOW = {"latencies": Latencies(put_p50_ms=900)}
 
 

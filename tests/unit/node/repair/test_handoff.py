@@ -285,6 +285,10 @@ async def test_hints_of_a_removed_node_wait_until_all_receivers_can_be_reached(
 # -- waiting ---------------------------------------------------------------------------------------
 
 
+def counts(waited):
+    return waited.waited_for, waited.targets
+
+
 async def test_waiting_starts_delivery_immediately() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1")
@@ -294,13 +298,13 @@ async def test_waiting_starts_delivery_immediately() -> None:
         waiting = asyncio.ensure_future(holder.handoff.wait(5.0))
         await holder.sent(1)
         holder.answer_all(Done())
-        assert await waiting == (1, {})
+        assert counts(await waiting) == (1, {})
 
 
 async def test_waiting_ends_after_its_time_and_returns_what_is_left() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1", b"2")
-        assert await holder.handoff.wait(0.001) == (2, {N2: 2})
+        assert counts(await holder.handoff.wait(0.001)) == (2, {N2: 2})
 
 
 async def test_the_number_of_waiting_callers_is_limited() -> None:
@@ -313,4 +317,4 @@ async def test_the_number_of_waiting_callers_is_limited() -> None:
         for one in waiting:
             one.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        assert await holder.handoff.wait(0.001) == (1, {N2: 1})
+        assert counts(await holder.handoff.wait(0.001)) == (1, {N2: 1})

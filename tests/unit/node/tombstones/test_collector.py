@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.codec import encode_siblings
-from dynamo.core.ids import Actor, Key
+from dynamo.core.ids import Actor
+from dynamo.core.reports.fields import KeyName
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
 from dynamo.node.tombstones.answers import KEYS_MAX
@@ -128,7 +129,7 @@ async def test_a_node_that_cannot_be_reached_blocks_and_no_node_is_asked() -> No
     assert is_blocked_by(cluster.others[0], await cluster.owner.look())
     assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
     [wait] = cluster.owner.job.report().waits
-    assert wait.keys == [Key(b"default", b"b", b"k")]
+    assert wait.keys == [KeyName("default", "b", "k")]
 
 
 async def test_a_replica_without_the_tombstone_blocks() -> None:

@@ -1,61 +1,60 @@
-"""Reports of the tombstones that a node holds, and why they cannot be forgotten yet."""
+"""Reports of the tombstones that a node holds, and why they cannot be collected yet."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
-from dynamo.core.ids import Key, decode_key
+from msgspec import Struct
+
+from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.reports.fields import Amount, KeyName, Whole, name_of
 
 SAMPLE_KEYS_MAX = 5
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TombstoneWait:
-    """Deleted keys that wait for the same reason.
+class WaitingKeys(Struct, frozen=True, kw_only=True):
+    """Deleted keys that are kept for the same reason.
 
     Attributes:
-        reason: a sentence for operators.
-        count: number of these keys.
-        keys: at most `SAMPLE_KEYS_MAX` of them.
+        keys: some of them.
     """
 
     reason: str
-    count: int
-    keys: Sequence[Key]
+    count: Whole
+    keys: Sequence[KeyName]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TombstoneReport:
-    """The deleted keys of one node.
-
-    Attributes:
-        held: number of tombstones it holds.
-        owned: number of those that this node has to collect. If there are very many, the number
-            found at its last pass.
-        oldest_ms: wall clock time since which the oldest owned one waits, as of the last pass; None
-            if there was none.
-        settling_s_max: the longest that collecting a key takes if nothing blocks it.
-        waits: why the owned ones wait, most frequent reason first.
-    """
-
-    held: int
-    owned: int
-    oldest_ms: int | None
-    settling_s_max: float
-    waits: Sequence[TombstoneWait]
-
-
-class ExpiredKeys(NamedTuple):
-    """The expired copies on one node that are not collected yet.
+class ExpiredKeys(Struct, frozen=True, kw_only=True, rename={"size_bytes": "bytes"}):
+    """The expired keys on one node that are not collected yet.
 
     Attributes:
-        obstacle: why none of them can be collected; "" if they only wait for their turn.
+        obstacle: why none can be collected; empty if they only wait for their turn.
     """
 
-    keys: int = 0
-    size_bytes: int = 0
+    keys: Whole = 0
+    size_bytes: Whole = 0
     obstacle: str = ""
+
+
+class Tombstones(Struct, frozen=True, kw_only=True):
+    """The deleted and expired keys that one node holds.
+
+    Attributes:
+        held: its tombstones.
+        owned: those of them that this node has to collect. If there are very many, the number found
+            at its last pass.
+        oldest_ms: since when the oldest of these waits.
+        settling_s_max: the longest that collecting one takes if nothing delays it.
+        waits: why the owned ones wait, the most frequent reason first.
+    """
+
+    node: NodeId
+    held: Whole
+    owned: Whole
+    oldest_ms: int | None
+    settling_s_max: Amount
+    waits: Sequence[WaitingKeys]
+    expired: ExpiredKeys = ExpiredKeys()
 
 
 @dataclass(slots=True)
@@ -91,13 +90,13 @@ class TombstoneTally:
             if len(sample) < SAMPLE_KEYS_MAX:
                 sample.append(key)
 
-    def waits(self) -> list[TombstoneWait]:
+    def waits(self) -> list[WaitingKeys]:
         """The waits by reason, most frequent first."""
         return [
-            TombstoneWait(
+            WaitingKeys(
                 reason=reason,
                 count=count,
-                keys=[decode_key(key) for key in self.samples[reason]],
+                keys=[KeyName(*name_of(decode_key(key))) for key in self.samples[reason]],
             )
             for reason, count in sorted(
                 self.counts.items(), key=lambda entry: (-entry[1], entry[0])

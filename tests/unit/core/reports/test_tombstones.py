@@ -1,7 +1,8 @@
 """The tally of tombstones for operators."""
 
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.tombstones import SAMPLE_KEYS_MAX, TombstoneTally
+from dynamo.core.reports.fields import KeyName
+from dynamo.core.reports.tombstones import SAMPLE_KEYS_MAX, TombstoneTally
 
 
 def keys(count: int) -> list[bytes]:
@@ -25,4 +26,4 @@ def test_reasons_are_ordered_by_frequency_with_some_keys_each() -> None:
     first, second = waiting.waits()
     assert (first.reason, first.count, len(first.keys)) == ("frequent", 8, SAMPLE_KEYS_MAX)
     assert (second.reason, second.count) == ("rare", 1)
-    assert second.keys == [Key(b"default", b"b", b"0")]
+    assert second.keys == [KeyName("default", "b", "0")]
