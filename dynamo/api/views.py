@@ -57,7 +57,7 @@ def view_of(
     for _, value in values:
         exists = exists or not value.deleted
         may_expire = may_expire or value.expires_at_ms is not None
-        if value.datatype_state:
+        if value.datatype_state and not value.deleted:
             is_typed = True
     if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)

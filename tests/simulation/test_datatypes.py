@@ -6,17 +6,20 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.codec import decode_siblings
+from dynamo.api.api import Api
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.codec import decode_siblings, is_of_level_2
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Delete, Increment, Remove, SetText, Take
+from dynamo.core.datatypes.operations import Add, Delete, Increment, Remove, SetText, Take, Update
+from dynamo.core.ids import Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
 from dynamo.node.requests.updates.updater import Updater
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
-from tests.simulation.support.asking import delete, get, key_of
-from tests.simulation.support.copies import held, holders, primaries
+from tests.simulation.support.asking import delete, get, key_of, put
+from tests.simulation.support.copies import held, holders, primaries, unsettled
 from tests.simulation.support.datatypes import update, value_in
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
@@ -207,13 +210,44 @@ def test_what_was_read_too_long_ago_is_not_written():
     in_world(1, replace(THREE, cluster=cluster, settings=settings), scenario)
 
 
-def test_a_cluster_of_level_1_refuses_updates():
+def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n1"])
+        await update(world, "n1", KEY, *ONE, PLUS_ONE)
+        await delete(world, "n2", KEY, *TWO)
+        await world.calm()
+        await until(lambda: not unsettled(world, [KEY]), within_s=30.0)
+
+        async def look(node):
+            api = Api(node)
+            await api.buckets.change(Bucket(*KEY[:2]), {"allow_mult": True})
+            view = await api.objects.get(KEY, NO_OPTIONS, 1.0)
+            listed = [key async for page in api.buckets.keys(Bucket(*KEY[:2]), 1.0) for key in page]
+            return len(view.state), view.exists, listed
+
+        return await world.call("n1", look)
+
+    assert in_world(1, THREE, scenario) == (2, False, [])
+
+
+def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did():
     async def scenario(world):
         for machine in world.machines.values():
             machine.level_max = 1
         await world.start_all()
-        with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
-            await update(world, "n1", KEY, *TWO, PLUS_ONE)
+        for ask in (
+            lambda on: on.read(KEY, NO_OPTIONS, 1.0),
+            lambda on: on.update(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
+            lambda on: on.change(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
+        ):
+            with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
+                await world.call("n1", lambda node, ask=ask: ask(Api(node).datatypes))
         assert not holders(world, KEY)
+        written = await put(world, "n1", KEY, "plain", ALL[1], return_state=True)
+        await delete(world, "n1", KEY, *ALL, context=written.state.context())
+        [(_, tombstone)] = (await get(world, "n1", KEY, ALL[0])).dots()
+        assert not is_of_level_2(tombstone)
 
     in_world(1, THREE, scenario)

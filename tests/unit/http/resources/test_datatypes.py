@@ -174,3 +174,16 @@ async def test_a_counter_of_riak_1_4_needs_siblings_and_a_number():
         answers = [await talk.ask("POST", path, body=body) for body in bodies]
         assert [told.status for told in answers] == [200, 400, 400, 400, 200]
         assert answers[-1].body == b"5"
+
+
+async def test_a_tombstone_that_says_what_it_saw_is_an_ordinary_one_among_plain_objects():
+    async with running() as node, talking(node) as talk:
+        path = "/buckets/b/keys/k"
+        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":true}}')
+        await talk.put(path)
+        seen = (await talk.get(path)).headers["x-riak-vclock"]
+        await talk.put(path, b"concurrent")
+        await talk.ask("DELETE", path, {"X-Riak-Vclock": seen})
+        assert (await talk.get(path)).status == 300
+        await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":false}}')
+        assert (await talk.get(path)).status == 404
