@@ -122,7 +122,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _ask(self, request: Request, options: KeyOptions, kind: type[KeyOptions]) -> Answer:
         answer = await self._requests.ask(self._key, request, options, kind)
-        if answer.status == 403 and b"datatype" in answer.body:
+        if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
             raise self._needs_type("the bucket's type has no datatype")
         if answer.status == 409 and b"allow_mult" in answer.body:
             raise self._needs_type("the bucket has no type, and not allow_mult")

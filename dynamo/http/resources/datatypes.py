@@ -64,7 +64,8 @@ class Datatypes:
     ) -> Reply:
         kind = _kind_in(target, self._property(target, "datatype"))
         if isinstance(kind, Reply):
-            return kind
+            # Riak says 403. Programs for earlier releases expect 404 of any type without datatype.
+            return kind._replace(status=404) if kind.status == 403 else kind
         found = await self._found(target, wanted, trace)
         reply = _shown(kind, found, wanted)
         return by_stand_ins(reply) if found.is_from_stand_ins else reply

@@ -32,18 +32,18 @@ _VALUE: Final = answer("The value.", json_of("Datatype"), _HEADERS)
 _NUMBER: Final = answer("The value.", bodies(text_plain="CounterValue"), _HEADERS)
 _DONE: Final = answer("It is applied.", None, _HEADERS)
 _NO_KEY: Final = answer(
-    "The key is missing, deleted or expired; or there is no such bucket type.",
+    "The key is missing, deleted or expired; or its bucket type is missing or has no `datatype`.",
     {**json_of("MissingDatatype"), **TEXT_BODY},
     _HEADERS,
 )
 _ANY_DATATYPE: Final[Answers] = {
     "301": answer("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
-    "403": answer("The bucket type has no `datatype`, or another site may ask.", TEXT_BODY),
     "409": shared("LevelTooLow"),
 }
 _UPDATED: Final[Answers] = {
     **WITH_BODY,
     **_ANY_DATATYPE,
+    "403": answer("The bucket type has no `datatype`, or the request is not allowed.", TEXT_BODY),
     "404": answer("No such bucket type.", TEXT_BODY),
     "406": answer("`Content-Type` is not `application/json`.", TEXT_BODY),
     "412": answer("Without a context, something to remove is not present.", TEXT_BODY),

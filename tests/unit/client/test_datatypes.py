@@ -64,6 +64,7 @@ async def test_nothing_is_removed_from_a_missing_key_unless_it_only_seems_missin
         (says(404, b"Unknown bucket type: t"), Refused),
         (says(404, Content_Type="text/html"), Unsupported),
         (says(403, b"Bucket datatype 'undefined' is not a supported type."), BadRequest),
+        (says(404, b"Bucket datatype 'undefined' is not a supported type."), BadRequest),
         (holds("set", []), BadRequest),
         (lacks("set"), BadRequest),
         (holds("counter", "1"), BadAnswer),
