@@ -197,7 +197,7 @@ class Logins:
         # A name that is no user's is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"
         self._refused[type(error)] += 1
-        if not self._logged.take((user, type(error)), 1, self._clock_s()):
+        if not self._logged.take((user, type(error).__name__), 1, self._clock_s()):
             log.warning(
                 "a request was refused" if enforce else "a request would be refused",
                 extra={"user": user, "client": origin.host, "reason": str(error)[:300]},

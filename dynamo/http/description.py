@@ -9,7 +9,6 @@ from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
 from dynamo.http.openapi.schemas import (
-    bucket_types,
     datatypes,
     lists,
     objects,
@@ -42,7 +41,6 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **lists.SCHEMAS,
     **properties.SCHEMAS,
     **server.SCHEMAS,
-    **bucket_types.SCHEMAS,
 }
 
 

@@ -73,6 +73,17 @@ def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
     in_world(1, THREE, scenario)
 
 
+def test_a_cluster_founded_with_an_older_program_waits_for_the_command():
+    async def scenario(world):
+        world.machines["n2"].level_max = 1
+        await world.start_all()
+        await install(world, "n2", 2)
+        await asyncio.sleep(5)
+        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+
+    in_world(1, THREE, scenario)
+
+
 def test_new_programs_change_nothing_until_the_command_so_each_can_go_back():
     async def scenario(world):
         await at_level_1(world)

@@ -44,24 +44,6 @@ class BucketType:
         return replace(self, active=True)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TypeStatus:
-    """The status of a bucket type.
-
-    Attributes:
-        active: buckets can use it.
-        created: created while the cluster ran, not from the settings.
-        unaware: reasons by node for those that have not confirmed that they know the type; empty
-            for an active type.
-        everything: all its properties.
-    """
-
-    active: bool
-    created: bool
-    unaware: Mapping[NodeId, str]
-    everything: Mapping[str, object]
-
-
 def check_type_name(name: bytes) -> None:
     """Check the name of a new type.
 

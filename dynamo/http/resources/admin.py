@@ -33,7 +33,7 @@ def sending_of_key(make: Callable[[Key], object]) -> _Handler:
 
     async def send(request: Request, target: Target, query: str) -> Reply:
         report = make(_key(target))
-        return _reply(await report if isinstance(report, Awaitable) else report)
+        return report_reply(await report if isinstance(report, Awaitable) else report)
 
     return send
 
@@ -57,14 +57,14 @@ class AdminRequests:
         waited = await self._admin.wait_for_hints(_wait_s(query))
         if waited.held:
             return Reply(503, JSON + VARY + RETRY, encode_report(waited))
-        return _reply(waited)
+        return report_reply(waited)
 
     async def divergence(self, request: Request, target: Target, query: str) -> Reply:
         """GET of a comparison of all replicas."""
         given = parse_query(query)
         timeout_s = min(timeout_of(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
         compare = self._admin.divergence.report
-        return _reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
+        return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
 
     async def preflist(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the nodes that serve a key now, in the format of Riak 2.1.
@@ -79,14 +79,15 @@ class AdminRequests:
             {"partition": partition, "node": node, "primary": not stands_in_for}
             for node, stands_in_for in slots
         ]
-        return _reply({"preflist": entries})
+        return report_reply({"preflist": entries})
 
 
 def _key(target: Target) -> Key:
     return Key(target.bucket_type, target.bucket, target.key)
 
 
-def _reply(report: object) -> Reply:
+def report_reply(report: object) -> Reply:
+    """The answer with a report."""
     return Reply(200, JSON + VARY, encode_report(report))
 
 

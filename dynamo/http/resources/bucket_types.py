@@ -9,11 +9,13 @@ The properties of an active type are changed as in Riak, by PUT to `/types/T/pro
 """
 
 from dynamo.api.api import Api
+from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import Target
 from dynamo.http.reply import CHANGED, Reply, text
 from dynamo.http.request import Request
-from dynamo.http.resources.buckets import as_text, changes_in, json_reply
+from dynamo.http.resources.admin import report_reply
+from dynamo.http.resources.buckets import as_text, changes_in
 
 _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
 
@@ -28,23 +30,13 @@ class BucketTypes:
     async def list(self, request: Request, target: Target, query: str) -> Reply:
         """GET of all types, the default one first."""
         known = self._types.known()
-        types = [{"name": as_text(name), "active": active} for name, active in known.items()]
-        return json_reply({"types": types})
+        types = [ListedType(name=as_text(name), active=active) for name, active in known.items()]
+        return report_reply(TypeList(types=types))
 
     async def status(self, request: Request, target: Target, query: str) -> Reply:
         """GET of the state of a type. Nodes that do not know it are told of it."""
         status = await self._types.status(target.bucket_type)
-        if status is None:
-            return _unknown(target)
-        return json_reply(
-            {
-                "name": as_text(target.bucket_type),
-                "active": status.active,
-                "created": status.created,
-                "unaware": status.unaware,
-                "props": status.everything,
-            }
-        )
+        return _unknown(target) if status is None else report_reply(status)
 
     async def create(self, request: Request, target: Target, query: str) -> Reply:
         """Create a type, or replace one that is not active yet."""
@@ -62,7 +54,7 @@ class BucketTypes:
         if target.bucket_type not in self._types.known():
             return _unknown(target)
         is_new = await self._types.activate(target.bucket_type)
-        return json_reply({"name": as_text(target.bucket_type), "was_active": not is_new})
+        return report_reply(TypeActivated(name=as_text(target.bucket_type), was_active=not is_new))
 
 
 def _unknown(target: Target) -> Reply:

@@ -20,11 +20,12 @@ import asyncio
 import logging
 from collections.abc import Mapping
 
-from dynamo.core.buckets.bucket_types import TypeStatus, decode_type
+from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_name
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.lifetimes import lifetime_of
+from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -181,10 +182,11 @@ class BucketTypes(Part):
         if properties is None:
             return None
         return TypeStatus(
+            name=name.decode("utf-8", "surrogateescape"),
             active=self._is_active(name),
             created=book.is_created(name),
             unaware=unconfirmed,
-            everything=properties.everything,
+            props=properties.everything,
         )
 
     def _is_active(self, name: bytes) -> bool:

@@ -156,7 +156,9 @@ class Upgrade(Part):
         self._is_due.set()
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
-        if self._seeds <= members:
+        if any(one and one.can < self.level_max for one in self.programs().values()):
+            self._founded_ms = 0  # it has older programs, so the switch is the operator's decision
+        elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
                 await self.run()
 

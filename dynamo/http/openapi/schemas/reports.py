@@ -11,6 +11,7 @@ from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
 from dynamo.core.reports.holdings import Held, Hints, HintsWaited
@@ -27,7 +28,7 @@ _REQUESTS: Final = (Changes, Commit, UserChange)
 _REPORTS: Final = (
     *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
-    *(UserInfo, UserList, UserChanged),
+    *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
     *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus),
 )
 
@@ -43,6 +44,7 @@ def schemas() -> Mapping[str, Json]:
         else schema
         for name, schema in _of_structs(_REPORTS).items()
     }
+    reports["TypeStatus"]["properties"]["props"] = named("Properties")
     each = {
         f"Each{name}": table(or_null(named(name)), "Node to its answer; null if it gave none.")
         for name in ("Stats", "Hints", "Tombstones")
