@@ -58,7 +58,7 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
         dot: the write that made it: actor and counter.
         deleted: a tombstone.
         modified_at_ms: the wall clock of its coordinator.
-        expires_in_ms: 0 if it has expired; null if it never does.
+        expires_in_ms: the time left; 0 if it has expired, null if it never does.
     """
 
     dot: str

@@ -34,7 +34,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
 
     Attributes:
         deleted: a tombstone.
-        expires_in_ms: 0 if it has expired; null if it never does.
+        expires_in_ms: the time left; 0 if it has expired, null if it never does.
         size_bytes: of the whole body.
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
