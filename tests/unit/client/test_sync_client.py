@@ -110,8 +110,11 @@ async def test_listings_are_iterators_that_may_be_left_early():
 
 
 FORKS = """
-import os, sys
+import os, sys, warnings
 from dynamo import TEXT, SyncClient
+
+# From 3.12 on, Python warns of every fork while a thread runs, and the client has one.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 with SyncClient(sys.argv[1:], timeout_s=5) as client:
     bucket = client.bucket("b", codec=TEXT)

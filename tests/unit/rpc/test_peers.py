@@ -592,6 +592,7 @@ async def test_a_request_that_is_too_large_is_not_kept_in_memory_by_its_error() 
                 await peers.call(N2, ReplicaPut(b"k", state, ""), 10.0)
                 raise AssertionError("it was sent")
             await tick()
-            assert sys.getrefcount(state) == holders
+            after = sys.getrefcount(state)  # not in the assertion, which holds a reference too
+            assert after == holders
     finally:
         gc.enable()

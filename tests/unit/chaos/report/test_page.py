@@ -18,6 +18,8 @@ from chaos.report.page import page_of
 from chaos.report.style import rules
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 
+pytestmark = pytest.mark.slow  # drawing the charts of one page takes seconds
+
 RAW = '<script>alert("1")</script>$x_{1}$\x1b[31m\x00\U0001f600'
 
 
@@ -84,7 +86,6 @@ def tags_of(page: str) -> Tags:
     return tags
 
 
-@pytest.mark.slow
 def test_everything_is_written_beside_the_recording(built: Path) -> None:
     names = {path.name for path in (built / "charts").iterdir()}
     assert names == {
@@ -165,7 +166,6 @@ def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
     assert "In 1 of 2 trials, such as drop: #7 is gone." in page
 
 
-@pytest.mark.slow
 def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None:
     recording, notes = recording_of(rate=30)
     [trial] = recording.trials
