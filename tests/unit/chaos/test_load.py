@@ -165,7 +165,9 @@ async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
     first = operations[0]
     assert (first.outcome, first.error, first.action) == (Outcome.FAIL, OVERFULL, Action.GET)
     assert (first.workload, first.bucket, first.key) == ("steps", steps.bucket, "")
-    assert first.intended_s == pytest.approx(steps.begun[2][1] + 0.002)
+    # It is recorded when it was due; a step that began is later by as much as the lab was late.
+    assert operations[1].intended_s - first.intended_s == pytest.approx(0.002, abs=1e-6)
+    assert first.intended_s <= steps.begun[2][1] + 0.002 + 1e-6
     assert running.sent == len(steps.begun) >= 3
 
 

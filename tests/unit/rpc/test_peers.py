@@ -581,18 +581,18 @@ async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
 
 
 async def test_a_request_that_is_too_large_is_not_kept_in_memory_by_its_error() -> None:
-    state = bytes(2 * 2**20)
+    kept = [bytes(2 * 2**20)]  # from 3.14 on, reading a local may or may not count as a reference
     limits = PeersLimits(frame_bytes_max=2**20)
     gc.disable()  # nobody is to have to look for it
     try:
         async with serving() as (_, wire), peering({N2: wire.address}, limits=limits) as peers:
             await connect(peers, N2)
-            holders = sys.getrefcount(state)
+            holders = sys.getrefcount(kept[0])
             with suppress(BadRequest):
-                await peers.call(N2, ReplicaPut(b"k", state, ""), 10.0)
+                await peers.call(N2, ReplicaPut(b"k", kept[0], ""), 10.0)
                 raise AssertionError("it was sent")
             await tick()
-            after = sys.getrefcount(state)  # not in the assertion, which holds a reference too
+            after = sys.getrefcount(kept[0])  # an assertion would hold a reference too
             assert after == holders
     finally:
         gc.enable()
