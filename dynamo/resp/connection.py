@@ -134,7 +134,7 @@ class Connection(asyncio.Protocol):
     async def _serve(self, session: Session, client: Client) -> None:
         self._totals.open += 1
         try:
-            while not (client.is_leaving or self._is_over_limit):
+            while not (client.is_leaving or self._is_over_limit or self._transport.is_closing()):
                 session.is_stopping = self._clients.is_stopped
                 if session.has_input:
                     await self._answer(session)
@@ -162,6 +162,8 @@ class Connection(asyncio.Protocol):
         self._totals.commands += session.commands - before
         if session.commands > before and not (session.is_in_multi or session.awaits_login):
             self._set_timer(None)
+        if self._is_blocked and session.awaits_login:
+            self.abort()
         while self._is_blocked:
             await self._wait(session)
         if session.has_input:
@@ -197,11 +199,7 @@ class Connection(asyncio.Protocol):
             self._count(max(held_bytes - FREE_BYTES, 0))
             if has_grown and self._totals.input_bytes > self._api.memory_bytes_max:
                 self._is_over_limit = True
-        takes_more = (
-            self._is_blocked
-            and held_bytes < self._api.config.object_bytes_max
-            and not session.awaits_login
-        )
+        takes_more = self._is_blocked and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
         self._read(not pauses)
 

@@ -28,7 +28,6 @@ BEFORE_LOGIN: Final = Limits(words_max=10, bytes_max=4096, line_bytes_max=4096)
 """Enough for HELLO with a user, a password and a name."""
 
 _LINE_BYTES_MAX: Final = 64 * 1024
-_BESIDE_VALUE_BYTES: Final = 2**20  # a command may be so much larger than the largest object
 _SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for answers
 
 _OF_HTTP: Final = (b"post", b"host:")
@@ -64,8 +63,7 @@ class Session:
         self._logins = client.api.logins
         self._parser = Parser()
         self.feed = self._parser.feed
-        bytes_max = client.api.config.object_bytes_max + _BESIDE_VALUE_BYTES
-        self._limits = Limits(WORDS_MAX, bytes_max, _LINE_BYTES_MAX)
+        self._limits = Limits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: _Transaction | None = None
         self._put_back: Words | None = None  # has to wait for the batch before it
         self._batch_bytes = 0

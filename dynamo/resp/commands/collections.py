@@ -10,13 +10,14 @@ from dynamo.resp.commands.command import (
     Plan,
     Planner,
     Words,
+    if_present,
     integer,
     number_of,
     on_key,
     pairs,
     reading,
 )
-from dynamo.resp.commands.keys import scan_options
+from dynamo.resp.commands.keys import cursor_of, scan_options
 from dynamo.resp.replies import OK, Failure, Members, Reply
 
 
@@ -85,7 +86,11 @@ def scan(kind: Kind) -> Planner:
     """HSCAN key cursor [MATCH pattern] [COUNT n], and SSCAN. The first page has everything."""
 
     def plan(client: Client, words: Words) -> Plan:
-        options = scan_options(words[2:], takes_type=False)
+        cursor_of(words[2])
+        try:
+            options = scan_options(words[3:], takes_type=False)
+        except Failure as failure:
+            return if_present(kind, failure, [b"0", []])(client, words)
 
         def render(node: Node, _: Words) -> Reply:
             names = sorted(filter(options.matches, node.children))

@@ -111,6 +111,11 @@ def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
     return plan
 
 
+def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
+    """A command with a wrong argument that Redis looks at only after it has found the key."""
+    return reading(kind, lambda node, _: failure if node.exists else otherwise)
+
+
 def integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
     """An argument as a number of 64 bits."""
     if (number := parse_number(word)) is None:

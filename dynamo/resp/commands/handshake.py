@@ -91,6 +91,8 @@ async def _log_in(client: Client, user: bytes, password: bytes) -> None:
 async def select(client: Client, words: Words) -> Reply:
     """SELECT database."""
     number = integer(words[1])
+    if not -(2**31) <= number < 2**31:
+        raise Failure("ERR value is out of range, value must between -2147483648 and 2147483647")
     if not 0 <= number < len(DATABASES):
         raise Failure("ERR DB index is out of range")
     client.database = DATABASES[number]
@@ -112,7 +114,7 @@ def time(client: Client, _: Words) -> Plan:
 
 def info(client: Client, words: Words) -> Plan:
     """INFO [section ...]."""
-    sections = {
+    sections: dict[str, dict[str, object]] = {
         "Server": {
             "redis_version": REDIS_VERSION,
             "dynamo_version": VERSION,

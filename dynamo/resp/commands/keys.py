@@ -13,9 +13,8 @@ from dynamo.resp.replies import OK, Failure, Reply, Status, quoted
 
 
 class ScanOptions(NamedTuple):
-    """The arguments of SCAN, HSCAN and SSCAN; `kind` is None for any."""
+    """The options of SCAN, HSCAN and SSCAN; `kind` is None for any."""
 
-    cursor: int
     count_min: int
     matches: Callable[[bytes], object]
     kind: str | None
@@ -52,7 +51,8 @@ async def rename(client: Client, words: Words) -> Reply:
 
 async def scan(client: Client, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
-    cursor, count, matches, kind = scan_options(words[1:], takes_type=True)
+    cursor = cursor_of(words[1])
+    count, matches, kind = scan_options(words[2:], takes_type=True)
     databases = client.api.databases
     cursor, names = await databases.scan(client.database, cursor, count, matches, client.memory)
     if kind is not None:
@@ -81,12 +81,17 @@ async def flush(client: Client, words: Words) -> Reply:
     return OK
 
 
-def scan_options(words: Words, *, takes_type: bool) -> ScanOptions:
-    """Parse a cursor and the options after it."""
-    if not re.fullmatch(rb"[0-9]{1,20}", words[0]) or int(words[0]) >= 2**64:
+def cursor_of(word: bytes) -> int:
+    """Parse a cursor as C's `strtoul` does, and with it Redis."""
+    if not re.fullmatch(rb"([+-]?[0-9]{1,20})?", word) or abs(int(word or 0)) >= 2**64:
         raise Failure("ERR invalid cursor")
+    return int(word or 0) % 2**64
+
+
+def scan_options(words: Words, *, takes_type: bool) -> ScanOptions:
+    """Parse the options after a cursor."""
     count, pattern, kind = 10, b"*", None
-    for at in range(1, len(words), 2):
+    for at in range(0, len(words), 2):
         match words[at].upper(), *words[at + 1 : at + 2]:
             case b"COUNT", value if (count := integer(value)) > 0:
                 pass
@@ -96,4 +101,4 @@ def scan_options(words: Words, *, takes_type: bool) -> ScanOptions:
                 kind = quoted(value.lower())
             case _:
                 raise Failure(SYNTAX)
-    return ScanOptions(int(words[0]), count, matcher(pattern), kind)
+    return ScanOptions(count, matcher(pattern), kind)

@@ -12,6 +12,7 @@ from dynamo.resp.commands.command import (
     Plan,
     Planner,
     Words,
+    if_present,
     integer,
     number_of,
     on_key,
@@ -38,11 +39,11 @@ strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 
 def set_(client: Client, words: Words) -> Plan:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
-    chosen, at_ms = _options(client, words, 3, _OF_SET)
+    chosen, time = _options(words[3:], _OF_SET)
     setting = SetText(
         words[2],
         only_if=_ONLY_IF.get(chosen.get("if")),
-        expires_at_ms=at_ms,
+        expires_at_ms=_instant_ms(client, words, chosen, time),
         keeps_expiry=chosen.get("expiry") == b"KEEPTTL",
         returns_old="get" in chosen,
     )
@@ -76,9 +77,13 @@ def getdel(client: Client, words: Words) -> Plan:
 
 def getex(client: Client, words: Words) -> Plan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
-    chosen, at_ms = _options(client, words, 2, _OF_GETEX)
+    chosen, time = _options(words[2:], _OF_GETEX)
     if not chosen:
         return get(client, words)
+    try:
+        at_ms = _instant_ms(client, words, chosen, time)
+    except Failure as failure:
+        return if_present(Kind.STRING, failure, None)(client, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True)
     return on_key(client, words[1], touch, _text_of)
 
@@ -112,21 +117,23 @@ def increment(sign: int) -> Planner:
     return plan
 
 
-def _options(
-    client: Client, words: Words, start: int, groups: Mapping[bytes, str]
-) -> tuple[dict[str, bytes], int | None]:
-    """The option that is chosen of each group, and the instant of expiry that they name."""
+def _options(words: Words, groups: Mapping[bytes, str]) -> tuple[dict[str, bytes], bytes | None]:
+    """The option that is chosen of each group, and the time if one has that."""
     chosen: dict[str, bytes] = {}
-    time, rest = None, iter(words[start:])
+    time, rest = None, iter(words)
     for word in rest:
         option = word.upper()
         if option not in groups or chosen.setdefault(groups[option], option) != option:
             raise Failure(SYNTAX)
         if option in _SCALES and (time := next(rest, None)) is None:
             raise Failure(SYNTAX)
-    if time is None:
-        return chosen, None
-    return chosen, _SCALES[chosen["expiry"]].instant_ms(client, words, time)
+    return chosen, time
+
+
+def _instant_ms(
+    client: Client, words: Words, chosen: Mapping[str, bytes], time: bytes | None
+) -> int | None:
+    return None if time is None else _SCALES[chosen["expiry"]].instant_ms(client, words, time)
 
 
 def _ok_if_set(outcome: Outcome) -> Reply:

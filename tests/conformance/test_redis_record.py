@@ -1,0 +1,34 @@
+"""Three real nodes answer as Redis does, and HTTP shows their keys."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from chaos.host.ports import free_ports
+from dynamo.client.client import Client
+from dynamo.local.cluster import LocalCluster
+from tests.cluster.harness import free_base_port
+from tests.conformance.redis.replay import CLIENTS, differences
+from tests.unit.resp.talk import connected
+
+pytestmark = pytest.mark.cluster
+
+
+async def test_three_nodes_give_every_recorded_answer_and_keep_a_key_when_one_is_killed(tmp_path):
+    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    async with LocalCluster(
+        tmp_path,
+        nodes=3,
+        base_port=free_base_port(3),
+        adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
+    ) as cluster:
+        assert await asyncio.to_thread(list, differences(("127.0.0.1", ports["n2"]), CLIENTS)) == []
+
+        async with connected(ports["n1"]) as talk:
+            assert await talk.ask("SET", "session", "ann", "EX", 600) == "OK"
+        await cluster.nodes["n1"].kill()
+        async with connected(ports["n3"]) as talk, Client(cluster.urls[1:]) as client:
+            assert await talk.ask("GET", "session") == b"ann"
+            found = await client.bucket("0", bucket_type="redis").get("session")
+            assert [value.body for value in found.values] == [b"ann"]

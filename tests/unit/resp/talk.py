@@ -1,0 +1,113 @@
+"""The Redis port of a node in this process, and a client for it."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+
+from dynamo.api.api import Api
+from dynamo.http.server.clients import Clients
+from dynamo.node.node import Node
+from dynamo.resp.server import RespServer
+from tests.unit.http.nodes import running
+
+CLOSED = "(closed)"
+
+
+class Error(str):
+    """An error reply."""
+
+    __slots__ = ()
+
+    @property
+    def code(self):
+        return self.split()[0]
+
+
+def encoded(*words):
+    parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p) for p in parts)
+
+
+class Talk:
+    """A connection in RESP2. A status is a `str`, a string is `bytes`."""
+
+    def __init__(self, reader, writer):
+        self.reader, self.writer = reader, writer
+
+    def send(self, *commands):
+        self.writer.write(b"".join(encoded(*words) for words in commands))
+
+    async def ask(self, *words):
+        self.send(words)
+        return await self.read()
+
+    async def pipeline(self, *commands):
+        self.send(*commands)
+        return [await self.read() for _ in commands]
+
+    async def read(self):
+        try:
+            line = await asyncio.wait_for(self.reader.readline(), 20)
+        except ConnectionError:
+            return CLOSED
+        kind, rest = line[:1], line[1:-2]
+        if kind in b"+-":
+            return {b"": CLOSED, b"+": rest.decode(), b"-": Error(rest.decode())}[kind]
+        number = int(rest)
+        if kind == b":":
+            return number
+        if kind == b"*":
+            return [await self.read() for _ in range(number)]
+        return None if number < 0 else (await self.reader.readexactly(number + 2))[:-2]
+
+
+@asynccontextmanager
+async def connected(port):
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    try:
+        yield Talk(reader, writer)
+    finally:
+        writer.transport.abort()
+        with suppress(ConnectionError):
+            await writer.wait_closed()
+
+
+@dataclass
+class Door:
+    node: Node
+    api: Api
+    server: RespServer
+    clients: Clients
+    talk: Talk
+
+    def another(self):
+        return connected(self.server.port)
+
+
+class HeldUpdates:
+    """Holds the updates of a door until the test sets `let_go`."""
+
+    def __init__(self, at):
+        self.let_go, self.keys = asyncio.Event(), []
+        self._update, at.api.datatypes.update = at.api.datatypes.update, self._held
+
+    async def _held(self, key, *rest):
+        self.keys.append(key)
+        await self.let_go.wait()
+        return await self._update(key, *rest)
+
+
+@asynccontextmanager
+async def door(*, connections_max=100, **settings):
+    """A node that is alone, its Redis port, and one connection."""
+    async with running(**settings) as node:
+        api, clients = Api(node, local_password="of this start"), Clients(connections_max)
+        server = RespServer(api, clients, backlog=16)
+        await server.start()
+        try:
+            async with connected(server.port) as talk:
+                yield Door(node, api, server, clients, talk)
+        finally:
+            await server.stop()
+            await clients.drain()
+            api.stop()

@@ -1,0 +1,183 @@
+"""What commands answer, and what their errors say about their effect."""
+
+import asyncio
+import logging
+from random import Random
+
+import pytest
+
+from dynamo.api import batches
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.values import Value
+from dynamo.errors import OutcomeUnknown, QuorumError
+from dynamo.resp import plans
+from dynamo.resp.commands.table import COMMANDS
+from tests.conformance.redis.replay import EDGES, differences
+from tests.search import SEARCH, sized
+from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
+from tests.unit.resp.talk import HeldUpdates, door, encoded
+
+DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
+
+
+def fail_updates(at, errors):
+    """Updates of these keys raise these errors."""
+    update = at.api.datatypes.update
+
+    async def failing(key, *rest):
+        if key.key in errors:
+            raise errors[key.key]
+        return await update(key, *rest)
+
+    at.api.datatypes.update = failing
+
+
+async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
+    async with door() as at:
+        address = ("127.0.0.1", at.server.port)
+        assert await asyncio.to_thread(list, differences(address, EDGES)) == []
+
+
+async def test_damaged_input_never_fails_inside(caplog):
+    rng = Random(SEARCH.seed)
+    words = ["k", "", "0", "-1", 2**63, "EX", "GET", "MATCH", "[", "TYPE", "AUTH", b"\xff\r\n"]
+    async with door() as at:
+        for _ in range(sized(40, thorough=2000)):
+            names = [one.name.split("|") for one in rng.choices(COMMANDS, k=12)]
+            commands = [encoded(*name, *rng.choices(words, k=rng.randrange(4))) for name in names]
+            data = bytearray(b"".join(commands))
+            data[rng.randrange(len(data))] = rng.choice(b"*$\r\n-9\xff")
+            async with at.another() as talk:
+                talk.writer.write(data)
+                talk.writer.write_eof()
+                assert b"internal error" not in await talk.reader.read()
+        await until(lambda: at.server.totals.open == 1)
+        assert at.api.admission.in_flight == at.server.totals.input_bytes == 0
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+@pytest.mark.parametrize("name", ["EVAL", "WATCH", "LPUSH", "XADD", "SUBSCRIBE", "ZADD", "WAIT"])
+async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
+    async with door() as at:
+        assert (await at.talk.ask(name, "k", 1)).startswith(f"ERR {name} is not supported: ")
+
+
+@pytest.mark.parametrize(
+    ("errors", "commands", "begins"),
+    [
+        ({b"a": DEFINITE}, [("INCR", "a")], "TRYAGAIN"),
+        ({b"a": OutcomeUnknown("lost")}, [("INCR", "a")], "ERR outcome unknown"),
+        ({b"a": DEFINITE, b"b": DEFINITE}, [("MSET", "a", 1, "b", 2)], "TRYAGAIN"),
+        ({b"a": DEFINITE}, [("MSET", "a", 1, "b", 2)], "ERR outcome unknown"),
+        ({b"a": DEFINITE}, [("MULTI",), ("GET", "b"), ("INCR", "a"), ("EXEC",)], "TRYAGAIN"),
+        ({b"a": DEFINITE}, [("MULTI",), ("INCR", "b"), ("INCR", "a"), ("EXEC",)], "ERR outcome"),
+        ({b"a": DEFINITE}, [("RENAME", "old", "a")], "TRYAGAIN"),
+        ({b"old": DEFINITE}, [("RENAME", "old", "a")], "ERR outcome unknown"),
+        ({b"old": DEFINITE}, [("SET", "a", 1), ("FLUSHDB",)], "ERR outcome unknown"),
+    ],
+)
+async def test_tryagain_is_said_only_if_nothing_can_have_changed(errors, commands, begins):
+    async with door() as at:
+        await at.talk.ask("SET", "old", 1)
+        fail_updates(at, errors)
+        *_, last = await at.talk.pipeline(*commands)
+        assert last.startswith(begins)
+        if begins == "TRYAGAIN":
+            assert await at.talk.ask("KEYS", "*") == [b"old"]
+
+
+async def test_a_bad_key_refuses_a_whole_command():
+    async with door() as at:
+        assert "8192 bytes" in await at.talk.ask("MSET", "a", 1, "k" * 8193, 2)
+        assert await at.talk.ask("DBSIZE") == 0
+
+
+async def test_a_pipeline_runs_keys_side_by_side_and_each_key_in_order():
+    async with door() as at:
+        held = HeldUpdates(at)
+        at.talk.send(*[("INCR", f"k{number % 10}") for number in range(30)])
+        await until(lambda: len(set(held.keys)) == 10)
+        assert len(held.keys) == 10
+        held.let_go.set()
+        assert [await at.talk.read() for _ in range(30)] == [1] * 10 + [2] * 10 + [3] * 10
+
+
+async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them():
+    async with door() as at:
+        held = HeldReads(at.node)
+        at.talk.send(("EXISTS", *range(200)))
+        await until(lambda: held.waiting == batches.AT_ONCE_MAX)
+        assert at.api.admission.in_flight == batches.AT_ONCE_MAX
+        held.let_go.set()
+        assert await at.talk.read() == 0
+        assert held.waiting_max == batches.AT_ONCE_MAX
+
+
+async def test_an_overloaded_node_refuses_commands_with_keys():
+    async with door(requests_in_flight_max=1) as at:
+        at.api.admission.begin()
+        refused, pong = await at.talk.pipeline(("SET", "a", 1), ("PING",))
+        assert (refused.code, pong) == ("TRYAGAIN", "PONG")
+        at.api.admission.end()
+        assert await at.talk.ask("MGET", "a", "b") == [None, None]
+
+
+async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
+    monkeypatch.setattr(plans, "TIMEOUT_S", 0.05)
+    async with door() as at:
+
+        async def hang(key, update, asked, timeout_s):
+            await asyncio.sleep(timeout_s + 0.01)
+            raise OutcomeUnknown("no answer")
+
+        at.api.datatypes.update = hang
+        replies = await at.talk.pipeline(*[("INCR", "a")] * 3)
+        assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]
+
+
+async def test_a_scan_can_go_on_from_any_connection_and_finds_each_key_once():
+    async with door() as at:
+        await at.talk.ask("MSET", *(word for number in range(60) for word in (number, "v")))
+        cursor, pages = None, []
+        while cursor != b"0":
+            async with at.another() as talk:
+                cursor, page = await talk.ask("SCAN", cursor or 0, "COUNT", 1)
+            pages.append(page)
+        assert len(pages) > 4
+        assert sorted(int(name) for page in pages for name in page) == list(range(60))
+
+
+async def test_flushall_empties_the_databases_and_no_other_bucket():
+    async with door() as at:
+        others = [Key(b"redis", b"16", b"k"), Key(b"default", b"0", b"k")]
+        for key in [*others, Key(b"redis", b"0", b"plain")]:
+            await at.api.objects.put(key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, 5)
+        assert (await at.talk.ask("GET", "plain")).code == "WRONGTYPE"
+        replies = await at.talk.pipeline(
+            ("SELECT", 15), ("SET", "k", 1), ("FLUSHALL",), ("DBSIZE",), ("SELECT", 0), ("DBSIZE",)
+        )
+        assert replies == ["OK", "OK", "OK", 0, "OK", 0]
+        for key in others:
+            assert (await at.api.objects.get(key, NO_OPTIONS, 5)).exists
+
+
+async def test_at_level_1_commands_with_keys_are_refused():
+    async with door() as at:
+        at.node.view.level = 1
+        assert "dynamo cluster upgrade" in await at.talk.ask("SET", "a", 1)
+        assert await at.talk.ask("PING") == "PONG"
+
+
+async def test_a_node_that_has_not_joined_says_so():
+    async with door(joins=False) as at:
+        assert (await at.talk.ask("GET", "a")).code == "TRYAGAIN"
+        assert b"loading:1" in await at.talk.ask("INFO")
+
+
+async def test_a_type_redis_of_the_cluster_is_used_only_once_it_is_strict(monkeypatch):
+    monkeypatch.setitem(BUCKET_TYPES, "redis", {})
+    async with door() as at:
+        assert "of its own" in await at.talk.ask("FLUSHALL")
+        assert not await at.api.buckets.change(Bucket(b"redis", b""), {"sloppy_quorum": False})
+        assert await at.talk.ask("SET", "a", 1) == "OK"

@@ -1,0 +1,131 @@
+"""Whatever is not granted is refused, for every row of the table of commands."""
+
+import pytest
+
+from dynamo.api.logins import Origin
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import Grant, Permission
+from dynamo.resp import connection
+from dynamo.resp.commands.table import COMMANDS
+from tests.unit.resp.talk import CLOSED, door
+
+GET, PUT, DELETE = Permission.GET, Permission.PUT, Permission.DELETE
+SECRET = b"4711081542"
+
+
+async def user(at, name, permissions=(), bucket="0", **change):
+    """The name and password of a new user."""
+    grants = [Grant(permission, "redis", bucket) for permission in permissions]
+    made = await at.api.users.create(name, UserChange(grant=grants, **change))
+    return name, made.password
+
+
+def example(command):
+    name = command.name.split("|")
+    return (*name, *["1"] * (abs(command.arity) - len(name)))
+
+
+def code(reply):
+    return getattr(reply, "code", None)
+
+
+async def test_before_a_login_only_the_login_is_answered():
+    async with door(logins="required") as at:
+        for command in COMMANDS:
+            if command.name not in ("auth", "quit"):
+                assert code(await at.talk.ask(*example(command))) == "NOAUTH", command.name
+        assert await at.talk.ask("QUIT") == "OK"
+
+
+@pytest.mark.parametrize("in_multi", [False, True])
+async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
+    async with door(logins="required") as at:
+        logins = {}
+
+        async def refusal(command, permissions, bucket):
+            if (which := (frozenset(permissions), bucket)) not in logins:
+                logins[which] = await user(at, f"user{len(logins)}", *which)
+            assert await at.talk.ask("AUTH", *logins[which]) == "OK"
+            if not in_multi:
+                return code(await at.talk.ask(*example(command)))
+            _, queued, done = await at.talk.pipeline(("MULTI",), example(command), ("EXEC",))
+            assert code(done) == ("EXECABORT" if code(queued) else None)
+            return code(queued)
+
+        for command in (command for command in COMMANDS if command.needs):
+            right, wrong = ("", "0") if command.is_for_all else ("0", "1")
+            assert await refusal(command, command.needs, right) != "NOPERM", command.name
+            assert await refusal(command, command.needs, wrong) == "NOPERM", command.name
+            for missing in command.needs:
+                others = {GET, PUT, DELETE, Permission.LIST_KEYS} - {missing}
+                assert await refusal(command, others, "") == "NOPERM", command.name
+
+
+async def test_without_get_no_command_shows_a_value_and_with_only_get_none_changes_one():
+    with_keys = [command for command in COMMANDS if command.needs]
+    tries = [(one.name, "1", *example(one)[2:]) for one in with_keys] + [("set", 1, 1, "get")]
+    async with door(logins="required") as at, at.another() as owner:
+        await owner.ask("AUTH", "local-admin", "of this start")
+        blind = await user(at, "blind", [PUT, DELETE, Permission.LIST_KEYS], "")
+        reader = await user(at, "reader", [GET, Permission.LIST_KEYS], "")
+        for fill in (("SET", 1, SECRET), ("HSET", 1, 1, SECRET), ("SADD", 1, 1, SECRET)):
+            look = {"SET": "GET", "HSET": "HGETALL", "SADD": "SMEMBERS"}[fill[0]]
+            await at.talk.ask("AUTH", *blind)
+            for words in tries:
+                *_, before = await owner.pipeline(("DEL", 1), fill, (look, 1))
+                assert SECRET[:-2].decode() not in str(await at.talk.ask(*words)), words
+            await owner.pipeline(("DEL", 1), fill)
+            await at.talk.pipeline(("AUTH", *reader), *tries)
+            assert await owner.pipeline((look, 1), ("TTL", 1)) == [before, -1]
+
+
+async def test_a_revocation_holds_for_an_open_connection_and_a_queued_multi():
+    async with door(logins="required") as at:
+        login = await user(at, "web", [GET, PUT])
+        await at.talk.pipeline(("AUTH", *login), ("MULTI",), ("SET", "k", 1))
+        await at.api.users.change("web", UserChange(revoke=[Grant(PUT, "redis", "0")]))
+        assert code(await at.talk.ask("EXEC")) == "NOPERM"
+        assert await at.talk.ask("GET", "k") is None
+        await at.api.users.remove("web")
+        assert code(await at.talk.ask("GET", "k")) == "NOAUTH"
+
+
+async def test_a_lone_password_is_that_of_default_and_a_wrong_one_changes_nothing():
+    async with door(logins="required") as at:
+        _, password = await user(at, "default", [GET])
+        assert code(await at.talk.ask("HELLO", 3, "AUTH", "default", "wrong")) == "WRONGPASS"
+        assert await at.talk.ask("AUTH", password) == "OK"
+        assert code(await at.talk.ask("AUTH", b"\xff", password)) == "WRONGPASS"
+        assert await at.talk.ask("GET", "k") is None
+        await at.talk.ask("SELECT", 1)
+        assert code(await at.talk.ask("GET", "k")) == "NOPERM"
+
+
+async def test_input_is_bounded_tightly_until_the_login_before_it_has_succeeded():
+    async with door(logins="required") as at, at.another() as stranger:
+        large = ("SET", "k", bytes(200_000))
+        hello = ("HELLO", 2, "AUTH", *await user(at, "web", [PUT]))
+        assert (await at.talk.pipeline(hello, large))[1] == "OK"
+        wrong, refused = await stranger.pipeline(("AUTH", "web", "wrong"), large)
+        assert code(wrong) == "WRONGPASS"
+        assert "Protocol error" in refused
+        assert await stranger.read() == CLOSED
+
+
+async def test_a_connection_that_never_logs_in_is_closed(monkeypatch):
+    monkeypatch.setattr(connection, "STALL_S_MAX", 0.05)
+    async with door(logins="required") as at:
+        while (reply := await at.talk.ask("PING")) != CLOSED:
+            assert code(reply) == "NOAUTH"
+
+
+async def test_a_password_from_another_machine_needs_tls(monkeypatch):
+    monkeypatch.setattr(connection, "origin_of", lambda _: Origin("192.0.2.1", False, False))
+    async with door(logins="required") as at:
+        assert "TLS" in await at.talk.ask("AUTH", *await user(at, "web", [GET]))
+        assert code(await at.talk.ask("GET", "k")) == "NOAUTH"
+
+
+async def test_a_trial_serves_what_it_would_refuse():
+    async with door(logins="trial") as at:
+        assert await at.talk.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]

@@ -1,0 +1,95 @@
+"""Any bytes become commands or one error, however they are cut."""
+
+from itertools import pairwise
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.resp.parser import WORD_BYTES, Limits, Malformed, Parser
+from tests.unit.resp.talk import encoded
+
+LIMITS = Limits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
+
+PARTS = [
+    b"*",
+    b"$",
+    b"\r\n",
+    b"\n",
+    b"\r",
+    b"0",
+    b"1",
+    b"2",
+    b"-1",
+    b"9" * 12,
+    b'"',
+    b"'",
+    b"\\",
+    b" ",
+]
+COMMANDS = st.lists(st.binary(max_size=20), min_size=1, max_size=5)
+ANYTHING = st.lists(
+    st.sampled_from(PARTS) | st.binary(max_size=5) | COMMANDS.map(lambda words: encoded(*words))
+).map(b"".join)
+
+
+def parsed(*chunks):
+    parser, found = Parser(), []
+    try:
+        for chunk in chunks:
+            parser.feed(chunk)
+            while (words := parser.take(LIMITS)) is not None:
+                found.append(words)
+            assert not parser.has_input
+            assert parser.held_bytes <= LIMITS.bytes_max + 2 * 24
+    except Malformed as error:
+        found.append(str(error))
+    return found
+
+
+@given(st.lists(COMMANDS))
+def test_commands_come_out_as_they_went_in(commands):
+    assert parsed(b"".join(encoded(*words) for words in commands)) == commands
+
+
+@given(ANYTHING, st.lists(st.integers(0, 200)))
+def test_any_split_parses_alike(data, cuts):
+    edges = [0, *sorted(cuts), None]
+    pieces = [data[start:end] for start, end in pairwise(edges)]
+    assert parsed(*pieces) == parsed(data) == parsed(*(bytes([byte]) for byte in data))
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        (b"  get \t k \r\n", [b"get", b"k"]),
+        (b'set "a b" ""\n', [b"set", b"a b", b""]),
+        (rb'"\x41\n\q\"\xZ"' + b"\n", [b'A\nq"xZ']),
+        (rb"'it\'s \n'" + b"\n", [rb"it's \n"]),
+        (b'pre"fix"\n', [b"prefix"]),
+        (b"\r\n", []),
+    ],
+)
+def test_inline_commands_have_quotes_and_escapes(line, words):
+    assert parsed(line) == [words]
+
+
+@pytest.mark.parametrize(
+    ("data", "said"),
+    [
+        (b"*6\r\n", "multibulk length"),
+        (b"*x\r\n", "multibulk length"),
+        (b"*" + b"1" * 30, "multibulk length"),
+        (b"*1\r\n$999999999\r\n", "bulk length"),
+        (b"*1\r\n$-1\r\n", "bulk length"),
+        (b"*1\r\n:1\r\n", "expected '$'"),
+        (b"*1\r\n$1\r\nab\r\n", "longer"),
+        (b"a" * 40, "too big"),
+        (b"a b c d e f\n", "too big"),
+        (b'"a"b\n', "unbalanced"),
+        (b"'a\n", "unbalanced"),
+    ],
+)
+def test_an_error_comes_as_soon_as_it_shows(data, said):
+    (error,) = parsed(data)
+    assert said in error

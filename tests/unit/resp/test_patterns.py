@@ -1,0 +1,41 @@
+from fnmatch import fnmatchcase
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.resp.patterns import matcher
+
+
+@given(
+    st.lists(st.sampled_from([b"a", b"b", b".", b"*", b"?", b"[a-b]", b"[.a]"])), st.text("ab.\n")
+)
+def test_a_pattern_matches_as_in_a_shell(parts, name):
+    pattern = b"".join(parts)
+    assert bool(matcher(pattern)(name.encode())) == fnmatchcase(name.encode(), pattern)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "yes", "no"),
+    [
+        (rb"\*", b"*", b"a"),
+        (b"a\\", b"a\\", b"a"),
+        (b"[^a]", b"^", b"a"),
+        (b"[c-a]", b"b", b"d"),
+        (rb"[\]]", b"]", b"\\"),
+        (b"[ab", b"b", b"[ab"),
+    ],
+)
+def test_quotes_and_odd_classes_are_those_of_redis(pattern, yes, no):
+    assert matcher(pattern)(yes)
+    assert not matcher(pattern)(no)
+
+
+@given(st.text("[]^-\\*?a(").map(str.encode) | st.binary())
+def test_any_bytes_are_a_pattern(pattern):
+    assert matcher(b"x" + pattern)(b"y") is None
+
+
+@pytest.mark.timeout(20)
+def test_many_stars_take_no_exponential_time():
+    assert not matcher(b"a*" * 400 + b"b")(b"a" * 8192)
