@@ -149,7 +149,7 @@ def _children_cpu_s():
 
 
 @asynccontextmanager
-async def _redis_server(directory, port, ready, *options):
+async def redis_server(directory, port, ready, *options):
     """A server whose log has said `ready`; yields its process id."""
     log = directory / "log"
     directory.mkdir()
@@ -169,7 +169,7 @@ async def _redis_server(directory, port, ready, *options):
         await process.wait()
 
 
-async def _ours(urls, duration_s, *flags, read_fraction=0):
+async def over_http(urls, duration_s, *flags, read_fraction=0):
     result = await bench(
         urls,
         *flags,
@@ -186,13 +186,13 @@ async def _ours(urls, duration_s, *flags, read_fraction=0):
 
 async def _compare(redis, urls, rounds, duration_s):
     await redis.preload()
-    await _ours(urls, 0.5)
+    await over_http(urls, 0.5)
     runs = {
         "Redis SET, WAIT 1": lambda: redis.writes(duration_s),
-        "PUT through one node": lambda: _ours(urls[:1], duration_s, "--no-preload"),
-        "PUT, 96 connections, three nodes": lambda: _ours(urls, duration_s, "--no-preload"),
+        "PUT through one node": lambda: over_http(urls[:1], duration_s, "--no-preload"),
+        "PUT, 96 connections, three nodes": lambda: over_http(urls, duration_s, "--no-preload"),
         "Redis GET": lambda: redis.reads(duration_s),
-        "GET through one node": lambda: _ours(
+        "GET through one node": lambda: over_http(
             urls[:1], duration_s, "--no-preload", read_fraction=1
         ),
     }
@@ -216,8 +216,8 @@ async def main():
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         async with (
-            _redis_server(directory / "primary", port, "Ready to accept") as primary,
-            _redis_server(directory / "replica", port + 1, "rewrite finished", *follows) as replica,
+            redis_server(directory / "primary", port, "Ready to accept") as primary,
+            redis_server(directory / "replica", port + 1, "rewrite finished", *follows) as replica,
             LocalCluster(directory / "nodes", nodes=3, base_port=port + 2) as cluster,
         ):
             redis = Redis(port, [primary, replica])

@@ -1,0 +1,116 @@
+"""The CPU time of Redis commands on three nodes, beside HTTP on the same nodes and beside Redis.
+
+    python -m tests.benchmarks.redis_port [--rounds 3] [--duration-s 3]
+
+`redis-benchmark` sends the commands, all to one node. Keys, values, connections and Redis's
+settings are those of `against_redis.py`.
+"""
+
+import argparse
+import asyncio
+import tempfile
+from collections import defaultdict
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import uvloop
+
+from chaos.host.ports import free_ports
+from dynamo.bench.cpu import cpu_s
+from dynamo.bench.interpreter import interpreter
+from dynamo.local.cluster import LocalCluster
+from tests.benchmarks.against_redis import (
+    CONNECTIONS,
+    KEYS,
+    VALUE_BYTES,
+    Redis,
+    over_http,
+    redis_server,
+)
+from tests.benchmarks.figures import tell
+from tests.cluster.harness import free_base_port
+from tests.unit.resp.talk import connected
+
+DEPTH = 16
+"""Commands of a pipeline, and keys of an MGET."""
+
+_KEYS_A_SECOND = 3000  # about; redis-benchmark takes a count, not a time
+_KEY = "key:__rand_int__"
+
+
+async def _by_resp(port, pids, keys, *options, keys_each=1):
+    """The CPU time of the nodes for each key, in microseconds."""
+    before_s = cpu_s(pids)
+    common = ("-p", port, "-c", CONNECTIONS, "-r", KEYS, "-d", VALUE_BYTES, "-n", keys // keys_each)
+    process = await asyncio.create_subprocess_exec(
+        "redis-benchmark", *map(str, (*common, *options)), stdout=asyncio.subprocess.DEVNULL
+    )
+    assert await process.wait() == 0
+    return 1e6 * (cpu_s(pids) - before_s) / keys
+
+
+async def _servers_us(measuring):
+    return (await measuring).servers_us
+
+
+async def _compare(redis, cluster, port, rounds, duration_s):
+    await redis.preload()
+    await over_http(cluster.urls, 0.5)
+    async with connected(port) as talk:
+        sets = [("SET", f"key:{key:012}", bytes(VALUE_BYTES)) for key in range(KEYS)]
+        assert set(await talk.pipeline(*sets)) == {"OK"}
+    turn = CONNECTIONS * DEPTH  # so that redis-benchmark sends no more than it is asked to
+    keys = max(round(duration_s * _KEYS_A_SECOND / turn), 1) * turn
+    resp = partial(_by_resp, port, [node.pid for node in cluster.nodes.values()], keys)
+    http = partial(over_http, cluster.urls[:1], duration_s, "--no-preload")
+    runs = {  # each with the run that it is compared with
+        "HTTP GET": (lambda: _servers_us(http(read_fraction=1)), "HTTP GET"),
+        "GET": (lambda: resp("-t", "get"), "HTTP GET"),
+        "GET, pipelined": (lambda: resp("-t", "get", "-P", DEPTH), "HTTP GET"),
+        "MGET, each key": (lambda: resp("MGET", *[_KEY] * DEPTH, keys_each=DEPTH), "HTTP GET"),
+        "Redis GET": (lambda: _servers_us(redis.reads(duration_s / 4)), "HTTP GET"),
+        "HTTP PUT": (lambda: _servers_us(http()), "HTTP PUT"),
+        "SET": (lambda: resp("-t", "set"), "HTTP PUT"),
+        "SET, pipelined": (lambda: resp("-t", "set", "-P", DEPTH), "HTTP PUT"),
+        "Redis SET, WAIT 1": (lambda: _servers_us(redis.writes(duration_s)), "HTTP PUT"),
+    }
+    used_us = defaultdict(list)
+    for _ in range(rounds):
+        for name, (run, _) in runs.items():
+            used_us[name].append(await run())
+    for name, (_, base) in runs.items():
+        ratio = median(one / other for one, other in zip(used_us[name], used_us[base], strict=True))
+        each = ", ".join(f"{one:.0f}" for one in used_us[name])
+        tell(f"{name:18} {each} us; median {ratio:.2f} of {base}")
+
+
+async def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--duration-s", type=float, default=3.0)
+    options = parser.parse_args()
+    tell(interpreter())
+    ours, theirs, of_replica = free_ports(3)
+    follows = ("--replicaof", "127.0.0.1", str(theirs))
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        async with (
+            redis_server(directory / "primary", theirs, "Ready to accept") as primary,
+            redis_server(
+                directory / "replica", of_replica, "rewrite finished", *follows
+            ) as replica,
+            LocalCluster(
+                directory / "nodes",
+                nodes=3,
+                base_port=free_base_port(3),
+                adjust=lambda config: replace(config, redis_port=ours * (config.node_id == "n1")),
+            ) as cluster,
+        ):
+            redis = Redis(theirs, [primary, replica])
+            await _compare(redis, cluster, ours, options.rounds, options.duration_s)
+
+
+if __name__ == "__main__":
+    uvloop.run(main())
