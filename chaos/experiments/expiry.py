@@ -53,8 +53,8 @@ class Expiry(Experiment):
         " A majority of the clocks gives the time, so one wrong clock changes no TTL."
     )
     faults = (
-        f"{WRONG} has a clock that is {OFF_S:g} s fast. {AWAY} is killed, and stays away for three"
-        f" times the TTL of {TTL_S:g} s."
+        f"{WRONG} has a clock that is {OFF_S:g} s fast. {AWAY} is killed, and stays away for four"
+        f" times the TTL of {TTL_S:g} s. Hints are not delivered to it."
     )
     must_hold = (
         "A value is shown until it expires, and not afterwards. What it replaced is never shown"
@@ -70,7 +70,12 @@ class Expiry(Experiment):
                 title=f"{WRONG} is an hour fast, {AWAY} is away",
                 own={WRONG: {"clock_offset_s": OFF_S}},
                 load=in_each([Mode(r=2, w=2, sloppy=False)], Expiring, 20, keys=140),
-                faults=[Scheduled(fault=Killed(nodes=(AWAY,)), lasts_s=3 * TTL_S)],
+                faults=[Scheduled(fault=Killed(nodes=(AWAY,)), lasts_s=4 * TTL_S)],
+                node={
+                    "hinted_handoff": False,
+                    "hint_age_s_max": 1.0,
+                    "anti_entropy_interval_s": 3.0,
+                },
                 after_s=2 * TTL_S,
             ),
         )

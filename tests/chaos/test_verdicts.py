@@ -38,6 +38,7 @@ FOUND_BY = {
     "dates_writes_by_the_second": ("wrong-clock", PREDICTED),
     "delivers_hints_to_a_neighbour": ("hinted-handoff", EQUAL),
     "denies_one_key_in_20": ("half-split", "in the end every node shows what is there"),
+    "drops_by_time": ("expiry", "nothing comes back"),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
     "forgets_the_context_of_a_delete": ("deletes", "nothing comes back"),
@@ -52,6 +53,7 @@ FOUND_BY = {
     "prunes_long_clocks": ("kill-storm", "nothing comes back"),
     "repairs_with_the_older_state": ("read-repair", "a read mends what it finds"),
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
+    "trusts_its_own_clock": ("expiry", "a value lives as long as its TTL says, through every node"),
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 

@@ -47,6 +47,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
+from tests.planted.expiry_bugs import drops_by_time, trusts_its_own_clock
 from tests.planted.replacing import Bug, Wrong, replaced
 
 COMMIT_S = 0.2
@@ -382,6 +383,8 @@ BUGS: Final[Mapping[str, Bug]] = {
         last_write_ignores_contexts,
         overwrites_pile_up_in_an_outage,
         sends_large_states_whole,
+        drops_by_time,
+        trusts_its_own_clock,
         *CLUSTER_BUGS,
     )
 }

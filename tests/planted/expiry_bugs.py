@@ -8,6 +8,7 @@ from dynamo.api import views
 from dynamo.core import conflicts, touches
 from dynamo.core.codec import decode_value, encode_value
 from dynamo.core.expiry import NEVER_MS, death_ms, expired_dots
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.expired import Expired
 from dynamo.storage.tombstones import TombstoneStore
@@ -24,6 +25,13 @@ def drops_by_time() -> Iterator[None]:
                 it._objects.forget(one.key, it._objects.newest(one.key), lambda error: None)
 
     with replaced(Expired, "look", lambda _: look):
+        yield
+
+
+@contextmanager
+def trusts_its_own_clock() -> Iterator[None]:
+    """Values expire by the wall clock of the node that is asked."""
+    with replaced(ClusterTime, "now_ms", lambda _: lambda it: it._wall_ms()):
         yield
 
 
