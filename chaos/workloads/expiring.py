@@ -46,7 +46,7 @@ class Expiring(Workload):
         new = await client.put(
             *where, node, based_on=old, returning=True, ttl_s=TTL_S, note=WRITTEN
         )
-        if not new.is_ok:
+        if new.outcome is Outcome.FAIL:
             return
         expiry = client.history.invoke(
             client.lane(-new.index),
@@ -58,9 +58,12 @@ class Expiring(Workload):
             node=node,
             intended_s=None,
             written=f"{where[-1]} expired",
-            based_on=new.index,
+            based_on=(new if new.is_ok else old).index,
             note="expiry",
         )
+        if not new.is_ok:  # the value may be stored, and then expires too
+            client.history.end(expiry, Outcome.INFO)
+            return
         await client.get(*where, client.draw_node(rng), note=EARLY)
         await asyncio.sleep(TTL_S + SLACK_S)
         client.history.end(expiry, Outcome.OK, status=204)
