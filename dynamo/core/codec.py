@@ -327,6 +327,12 @@ def is_of_level_2(value: bytes) -> bool:
     return len(value) > _U32_BYTES and value[_U32_BYTES] == _LONG
 
 
+def is_tombstone(value: bytes) -> bool:
+    """Whether a valid encoded value is a tombstone. Decodes nothing."""
+    head_bytes: int = _length_at(value)[0]
+    return value[_U32_BYTES + head_bytes - 1] == _TRUE
+
+
 def decode_value(data: bytes) -> Value:
     """The inverse of `encode_value`.
 

@@ -16,7 +16,7 @@ make sure that a value never loses its touch, and with it returns to its first i
 
 from dataclasses import replace
 
-from dynamo.core.codec import decode_value, encode_value, is_of_level_2
+from dynamo.core.codec import decode_value, encode_value, is_of_level_2, is_tombstone
 from dynamo.core.conflicts import visible_values
 from dynamo.core.expiry import NEVER_MS, encode_instants, values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -36,7 +36,7 @@ def touch_until(expires_at_ms: int | None) -> Value:
 
 def is_touch(value: bytes) -> bool:
     """Whether an encoded value is a touch."""
-    return is_of_level_2(value) and decode_value(value).is_touch
+    return is_of_level_2(value) and is_tombstone(value) and decode_value(value).is_touch
 
 
 def state_after_touch(
