@@ -217,11 +217,6 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     return is_ahead and end == len(newer) and _length_at(newer) == _length_at(held)
 
 
-def only_tombstones(encoded: bytes) -> bool:
-    """Whether encoded siblings have values and all of them are tombstones. Never raises."""
-    return written_death_ms(encoded) == 0
-
-
 def written_death_ms(encoded: bytes) -> int | None:
     """The latest instant of expiry that encoded siblings were written with, or `TOUCHED`.
 

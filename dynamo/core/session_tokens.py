@@ -30,6 +30,9 @@ newest."""
 WHOLE_ACTORS_MAX: Final = 4
 """Longer contexts are kept as `Heads`, so that 16 keys fit."""
 
+ACTORS_MAX: Final = 1024
+"""For one key, in the tokens of one request together. Genuine ones have one for each sibling."""
+
 _VERSION = 1
 _HASH_BYTES = 8
 _MARK = struct.Struct(f">{_HASH_BYTES}sBH")
@@ -118,6 +121,8 @@ class Session:
             for name, mark in marks:
                 before = session._marks.pop(name, None)
                 session._marks[name] = mark if before is None else mark.join(before)
+                if len(session._marks[name].context) > ACTORS_MAX:
+                    raise BadRequest(f"a session token has at most {ACTORS_MAX} writers of a key")
         return session
 
 

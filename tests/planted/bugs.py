@@ -20,7 +20,8 @@ from dynamo.core import conflicts
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.facts import Fact, FactBook
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import decode_value, only_tombstones
+from dynamo.core.codec import decode_value
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import ACTOR_BYTES, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY, Context, Heads, Siblings
@@ -193,7 +194,7 @@ def forgets_tombstones_early() -> Iterator[None]:
             for partition in it._store.partitions():
                 for key, _ in it._store.page(partition, b"", 1000)[0]:
                     state = it._objects.newest(key)
-                    if state is not None and only_tombstones(state):
+                    if state is not None and is_dead(state, 0):
                         it._objects.forget(key, state, lambda error: None)
             await asyncio.sleep(1.0)
 

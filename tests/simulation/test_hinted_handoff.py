@@ -9,7 +9,8 @@ import pytest
 
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
-from dynamo.core.codec import decode_siblings, only_tombstones
+from dynamo.core.codec import decode_siblings
+from dynamo.core.expiry import is_dead
 from dynamo.core.figures import named
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -445,7 +446,7 @@ def test_a_hint_that_its_target_refuses_does_not_keep_a_deleted_key() -> None:
         store = replica.put
 
         def refuse_the_hint(request: ReplicaPut, respond: Respond) -> None:
-            if not only_tombstones(request.state):
+            if not is_dead(request.state, 0):
                 raise BadRequest("it is not taken")
             store(request, respond)
 

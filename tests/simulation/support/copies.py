@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable
 
-from dynamo.core.codec import clock_of, only_tombstones
+from dynamo.core.codec import clock_of
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.merkle import digest_of
 from dynamo.node.node import Node
@@ -69,7 +70,7 @@ def tombstones(world: World, keys: Iterable[Key]) -> list[str]:
     return [
         key.key.decode()
         for key in keys
-        if any(copy and only_tombstones(copy) for copy, _ in held(world, key).values())
+        if any(copy and is_dead(copy, 0) for copy, _ in held(world, key).values())
     ]
 
 

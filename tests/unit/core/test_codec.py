@@ -24,8 +24,8 @@ from dynamo.core.codec import (
     encode_context,
     encode_siblings,
     encode_value,
-    only_tombstones,
     supersedes,
+    written_death_ms,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Heads, Siblings
@@ -415,26 +415,28 @@ valued_states = st.dictionaries(actors, valued_entries, max_size=3).map(
 
 
 @given(valued_states)
-def test_only_tombstones_agrees_with_decoding(state: Siblings) -> None:
-    deleted = [decode_value(value).deleted for _, value in state.dots()]
-    assert only_tombstones(encode_siblings(state)) is (bool(deleted) and all(deleted))
+def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
+    values = [decode_value(value) for _, value in state.dots()]
+    instants = [value.expires_at_ms for value in values if not value.deleted]
+    wanted = None if None in instants or not values else max([1, *instants]) * bool(instants)
+    assert written_death_ms(encode_siblings(state)) == wanted
 
 
 @given(st.one_of(anything, damaged(valued_states.map(encode_siblings))))
-def test_only_tombstones_never_raises(data: bytes) -> None:
-    assert only_tombstones(data) in (True, False)
+def test_the_written_death_never_raises(data: bytes) -> None:
+    assert isinstance(written_death_ms(data), int | None)
 
 
 @given(states)
 def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
-    if only_tombstones(encode_siblings(state)):
+    if written_death_ms(encode_siblings(state)) == 0:
         with contextlib.suppress(CodecError):
             assert all(decode_value(value).deleted for _, value in state.dots())
 
 
-def test_a_state_without_values_is_not_only_tombstones() -> None:
-    assert not only_tombstones(b"")
-    assert not only_tombstones(encode_siblings(EMPTY.supersede({A: 3})))
+def test_a_state_without_values_never_dies() -> None:
+    assert written_death_ms(b"") is None
+    assert written_death_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
 
 
 def small_states():

@@ -69,3 +69,10 @@ def test_what_is_no_token_is_a_bad_request():
     for at in range(len(token)):
         with contextlib.suppress(BadRequest):
             Session.of(token[:at] + chr(rng.randrange(256)) + token[at + 1 :]).token()
+
+
+def test_tokens_cannot_be_merged_into_one_of_any_size():
+    actors = [Actor(number.to_bytes(8)) for number in range(1100)]
+    tokens = [session_of(written_by(*actors[at::11]), 2).token() for at in range(11)]
+    with pytest.raises(BadRequest, match="1024"):
+        Session.of(",".join(tokens))

@@ -9,7 +9,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from dynamo.core.codec import decode_siblings, encode_siblings, only_tombstones
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.expiry import is_dead
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY
 from dynamo.storage.engine import Put, Table
@@ -234,7 +235,7 @@ class ListAndObjects(RuleBasedStateMachine):
     @rule(key=some_key)
     def forget(self, key):
         newest = self.listed.store.newest(key)
-        if newest is not None and only_tombstones(newest):
+        if newest is not None and is_dead(newest, 0):
             assert self.on_loop(lambda: self.listed.store.forget(key, newest, lambda error: None))
 
     @rule()
@@ -267,7 +268,7 @@ class ListAndObjects(RuleBasedStateMachine):
 
     @invariant()
     def no_tombstone_is_left_out_and_entries_too_many_can_be_told(self):
-        stored = {name for name in KEYS if only_tombstones(self.listed.store.get(name) or b"")}
+        stored = {name for name in KEYS if is_dead(self.listed.store.get(name) or b"", 0)}
         listed = set(self.listed.listed())
         assert stored <= listed
         assert self.listed.list.held == len(listed)
@@ -277,10 +278,10 @@ class ListAndObjects(RuleBasedStateMachine):
         self.crash()  # with what would have failed next
         store = self.listed.store
         for name in self.listed.listed():
-            if not only_tombstones(store.get(name) or b""):
+            if not is_dead(store.get(name) or b"", 0):
                 self.on_loop(partial(self.listed.list.strike, name, lambda error: None))
         self.settle()
-        stored = {name for name in KEYS if only_tombstones(store.get(name) or b"")}
+        stored = {name for name in KEYS if is_dead(store.get(name) or b"", 0)}
         assert set(self.listed.listed()) == stored
         self.listed.engine.crash()
         self.loop.close()

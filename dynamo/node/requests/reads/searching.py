@@ -93,33 +93,21 @@ class Searching(Part):
 
     async def _search(self, key: bytes, mark: Mark, known: Siblings, until_s: float) -> Siblings:
         self._searches += 1
-        until_s = min(until_s, self._clock_s() + SEARCH_S_MAX)
         search = _Search(self._send, key, mark, known)
-        view, all_answered, silent = self._view, False, set[NodeId]()
-        while (left_s := until_s - self._clock_s()) > 0:
-            # Half of the time at most, so that one slow primary leaves time for the other nodes.
-            timeout_s, epoch = min(left_s / 2, self._replica_timeout_s), view.ring.epoch
-            primaries = set(view.primaries(key))
-            is_moving = view.ring.is_moving(view.ring.partition_of(key))
-            answered = await search.ask(primaries & view.reachable, epoch, timeout_s)
-            is_covered = not is_moving and len(primaries - answered) < mark.primaries
-            if search.has_all() or (answered and is_covered):
-                return search.known
-            members = {view.me, *view.peers()}
-            others = (members - primaries) & view.reachable
-            silent = members - answered - await search.ask(others, epoch, timeout_s)
-            if search.has_all() or (all_answered and not silent):
-                return search.known
-            all_answered = not silent
-            if silent:
-                await asyncio.sleep(min(PAUSE_S, max(until_s - self._clock_s(), 0.0)))
-        self._failed += 1
-        raise DeadlineExceeded(
-            "the nodes that answer lack what this session has read or written"
-            f" (no answer from {', '.join(sorted(silent)) or 'some'}): try again, or read without"
-            " the token to accept an older value",
-            definite=True,
-        )
+        within_s = min(until_s - self._clock_s(), SEARCH_S_MAX)
+        try:
+            async with asyncio.timeout(within_s):
+                # Half of the time at most, so that a slow primary leaves time for the other nodes.
+                await search.run(self._view, min(within_s / 2, self._replica_timeout_s))
+        except TimeoutError:
+            self._failed += 1
+            raise DeadlineExceeded(
+                "the nodes that answer lack what this session has read or written (no answer from"
+                f" {', '.join(sorted(search.silent)) or 'some'}): try again, or read without the"
+                " token to accept an older value",
+                definite=True,
+            ) from None
+        return search.known
 
 
 class _Search:
@@ -127,14 +115,32 @@ class _Search:
 
     def __init__(self, send: Send, key: bytes, mark: Mark, known: Siblings) -> None:
         self.known = known
+        self.silent: set[NodeId] = set()
         self._send = send
         self._key = key
         self._mark = mark
 
-    def has_all(self) -> bool:
+    async def run(self, view: ClusterView, timeout_s: float) -> None:
+        """Ask until everything of the mark is found, or is surely nowhere."""
+        key, all_answered = self._key, False
+        while True:
+            ring, primaries = view.ring, set(view.primaries(key))
+            answered = await self._ask(primaries & view.reachable, ring.epoch, timeout_s)
+            is_covered = answered and len(primaries - answered) < self._mark.primaries
+            if self._has_all() or (is_covered and not ring.is_moving(ring.partition_of(key))):
+                return
+            members = {view.me, *view.peers()}
+            others = (members - primaries) & view.reachable
+            self.silent = members - answered - await self._ask(others, ring.epoch, timeout_s)
+            if self._has_all() or (all_answered and not self.silent):
+                return
+            all_answered = not self.silent
+            await asyncio.sleep(PAUSE_S if self.silent else 0)
+
+    def _has_all(self) -> bool:
         return self.known.clock().has_seen(self._mark.context)
 
-    async def ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
+    async def _ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
         """Merge what some nodes hold. Returns those that surely have shown everything."""
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
         complete = set()
@@ -146,7 +152,7 @@ class _Search:
     async def _fetch(self, node: NodeId, held: ClocksHeld, timeout_s: float) -> bool:
         try:
             for target, clock in zip(held.stands_in_for, held.clocks, strict=False):
-                if self.has_all() or self.known.clock().covers(held_clock(clock)):
+                if self._has_all() or self.known.clock().covers(held_clock(clock)):
                     continue
                 request = ReplicaGet(self._key, target, version_only=False)
                 state = (await call(self._send, node, request, timeout_s)).data
