@@ -221,7 +221,8 @@ class Draft:
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
         """Replace children. Returns how many did not exist."""
-        count = len(new.keys() - self._find(kind, path).children.keys())
+        old = self._find(kind, path).children
+        count = sum(name not in old for name in new)
         if new:
             self._make(kind, path).children.update(new)
         return count
