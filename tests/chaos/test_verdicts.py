@@ -108,7 +108,7 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
 
 @pytest.mark.quick
 def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
-    assert run(toxiproxy_bin, tmp_path, "quorum-is-not-atomic") == (PASS, {})
+    assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 
 @pytest.mark.parametrize(
