@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from dynamo.client.codecs import JSON, TEXT, Codec
     from dynamo.client.datatypes.keys import Fetched
     from dynamo.client.datatypes.operations import Increment, Members
-    from dynamo.client.errors import Conflict
+    from dynamo.client.errors import Conflict, Denied, RateLimited
     from dynamo.client.mistakes import UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
@@ -27,12 +27,14 @@ __all__ = [
     "Codec",
     "Conflict",
     "Context",
+    "Denied",
     "DynamoError",
     "Fetched",
     "Found",
     "Increment",
     "Members",
     "QuorumError",
+    "RateLimited",
     "Session",
     "SyncClient",
     "UsageWarning",
@@ -44,6 +46,7 @@ _DEFINED_IN = {
     "Codec": "dynamo.client.codecs",
     "Conflict": "dynamo.client.errors",
     "Context": "dynamo.client.values",
+    "Denied": "dynamo.client.errors",
     "DynamoError": "dynamo.errors",
     "Fetched": "dynamo.client.datatypes.keys",
     "Found": "dynamo.client.values",
@@ -51,6 +54,7 @@ _DEFINED_IN = {
     "JSON": "dynamo.client.codecs",
     "Members": "dynamo.client.datatypes.operations",
     "QuorumError": "dynamo.errors",
+    "RateLimited": "dynamo.client.errors",
     "Session": "dynamo.client.sessions",
     "SyncClient": "dynamo.client.sync_client",
     "TEXT": "dynamo.client.codecs",

@@ -41,6 +41,7 @@ _DECLARED_IN = {
     "delete": "dynamo.commands.key_commands:delete",
     "divergence": "dynamo.commands.divergence:divergence",
     "get": "dynamo.commands.key_commands:get",
+    "grant": "dynamo.commands.users:grant",
     "hints": "dynamo.commands.hints:hints",
     "hll": "dynamo.commands.datatypes:hll",
     "keys": "dynamo.commands.buckets:keys",
@@ -48,10 +49,12 @@ _DECLARED_IN = {
     "map": "dynamo.commands.datatypes:map_",
     "put": "dynamo.commands.key_commands:put",
     "remove": "dynamo.commands.remove:remove",
+    "revoke": "dynamo.commands.users:revoke",
     "set": "dynamo.commands.datatypes:set_",
     "status": "dynamo.commands.status:status",
     "tombstones": "dynamo.commands.tombstones:tombstones",
     "touch": "dynamo.commands.key_commands:touch",
+    "user": "dynamo.commands.users:user",
 }
 """Commands that are declared beside their code. Each module is imported when its command runs."""
 
@@ -161,7 +164,20 @@ def main() -> None:
     help="Settings shared by all nodes, such as bucket types (TOML). They are stored in the data"
     " directory and stay in force until others are given.",
 )
-def up(nodes: int | None, base_port: int, data_dir: Path, fresh: bool, config: Path | None) -> None:
+@click.option(
+    "--secure",
+    is_flag=True,
+    help="Use TLS and require logins: makes certificates and the user admin. The cluster stays"
+    " secure at later starts.",
+)
+def up(
+    nodes: int | None,
+    base_port: int,
+    data_dir: Path,
+    fresh: bool,
+    config: Path | None,
+    secure: bool,
+) -> None:
     """Start a cluster of node processes on this machine.
 
     The nodes listen on 127.0.0.1 unless the settings say otherwise. Ctrl-C or SIGTERM stops them
@@ -179,6 +195,7 @@ def up(nodes: int | None, base_port: int, data_dir: Path, fresh: bool, config: P
         fresh=fresh,
         shared=None if config is None else load_shared(config),
         serves_redis=True,
+        secure=secure,
     )
     raise SystemExit(asyncio.run(run_up(cluster, _console(fitted=True))))
 

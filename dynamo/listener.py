@@ -34,7 +34,9 @@ FIRST_BYTE_S = 3.0
 """TLS speaks at once, so a connection that is silent for this long is a plain one."""
 
 TLS_HANDSHAKE_S_MAX = 5.0
-TLS_SHUTDOWN_S_MAX: Final = 1.0
+
+TLS_SHUTDOWN_S_MAX: Final = 60.0
+"""How long the other end may take to read the rest once a connection is closed."""
 
 _TLS_HANDSHAKE: Final = b"\x16"
 _LOG_PAUSE_S: Final = 60.0

@@ -41,12 +41,12 @@ class Origin(NamedTuple):
 
     Attributes:
         host: the client's IP address.
-        is_loopback: it is of this machine.
+        is_local: it is of this machine.
         is_encrypted: it uses TLS.
     """
 
     host: str
-    is_loopback: bool
+    is_local: bool
     is_encrypted: bool
 
 
@@ -54,7 +54,9 @@ def origin_of(transport: asyncio.BaseTransport) -> Origin:
     """Where a connection comes from."""
     host = (transport.get_extra_info("peername") or [""])[0]
     is_loopback = host == "::1" or host.removeprefix("::ffff:").startswith("127.")
-    return Origin(host, is_loopback, transport.get_extra_info("ssl_object") is not None)
+    # A node that listens on one outer address is reached from its own machine from that address.
+    is_local = is_loopback or host == (transport.get_extra_info("sockname") or [None])[0]
+    return Origin(host, is_local, transport.get_extra_info("ssl_object") is not None)
 
 
 class Credentials(NamedTuple):
@@ -130,7 +132,7 @@ class Logins:
             return None
         is_enforced = self.is_required or Permission.ADMIN in needs
         try:
-            if not (origin.is_encrypted or origin.is_loopback):
+            if not (origin.is_encrypted or origin.is_local):
                 raise InsecureConnection("logins need TLS, except from the node's own machine")
             if credentials is None:
                 raise NotLoggedIn("this request needs a user and a password")
@@ -155,7 +157,7 @@ class Logins:
         return user if is_right else None
 
     def _is_local_admin(self, credentials: Credentials, origin: Origin) -> bool:
-        is_asked = credentials.user == LOCAL_ADMIN and origin.is_loopback and self._local_password
+        is_asked = credentials.user == LOCAL_ADMIN and origin.is_local and self._local_password
         return bool(is_asked) and compare_digest(credentials.password, self._local_password)
 
     async def _check_slowly(

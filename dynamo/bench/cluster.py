@@ -3,7 +3,7 @@
 import asyncio
 import json
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 
 import aiohttp
@@ -33,6 +33,18 @@ class NodeProcesses:
     unknown: str = ""
 
 
+def _session(plan: Plan) -> aiohttp.ClientSession:
+    connector = aiohttp.TCPConnector(ssl=plan.credentials.tls or True)
+    return aiohttp.ClientSession(
+        connector=connector, headers=plan.credentials.headers, timeout=_TIMEOUT
+    )
+
+
+def _scheme(plan: Plan) -> str:
+    """That of members whose address a node has told."""
+    return "https" if any(node.scheme == "https" for node in plan.nodes) else "http"
+
+
 async def set_n_val(plan: Plan, n_val: int) -> None:
     """Set the bucket's `n_val` through the first node that accepts it.
 
@@ -53,11 +65,13 @@ async def set_n_val(plan: Plan, n_val: int) -> None:
 async def _set(plan: Plan, body: str, headers: dict[str, str]) -> str:
     """The answer of the last node that refused; "" if a node accepted."""
     said = "no node given"
-    async with aiohttp.ClientSession(timeout=_TIMEOUT) as session:
+    async with _session(plan) as session:
         for node in plan.nodes:
-            url = f"http://{node}{plan.bucket_path}/props"
+            url = f"{node.url}{plan.bucket_path}/props"
             try:
-                async with session.put(url, data=body, headers=headers) as response:
+                async with session.put(
+                    url, data=body, headers=headers, allow_redirects=False
+                ) as response:
                     if response.status == 204:
                         return ""
                     said = f"{node} answered {response.status}: {(await response.text())[:200]}"
@@ -74,7 +88,9 @@ async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[byte
     """
     table = await _placement(plan)
     try:
-        members = {name: Node.parse(f"http://{at}") for name, at in table.members.items()}
+        members = {
+            name: Node.parse(f"{_scheme(plan)}://{at}") for name, at in table.members.items()
+        }
     except ValueError as error:
         raise ConfigError(f"--direct cannot use the address of a member: {error}") from error
     bucket = plan.bucket_type.encode(), plan.bucket.encode()
@@ -92,7 +108,7 @@ async def keys_by_primary(plan: Plan, keys: list[bytes]) -> dict[Node, list[byte
 
 async def _placement(plan: Plan) -> RoutingTable:
     with suppress(TimeoutError):
-        async with asyncio.timeout(ANSWERS_S), aiohttp.ClientSession(timeout=_TIMEOUT) as session:
+        async with asyncio.timeout(ANSWERS_S), _session(plan) as session:
             for node in plan.nodes:
                 with suppress(aiohttp.ClientConnectorError, CodecError):
                     return decode_table(await _get(session, node, "/admin/placement"))
@@ -109,7 +125,7 @@ async def find_processes(plan: Plan) -> NodeProcesses:
 
 
 async def _ask_all(plan: Plan) -> NodeProcesses:
-    async with aiohttp.ClientSession(timeout=_TIMEOUT) as session:
+    async with _session(plan) as session:
         nodes = await _members(session, plan)
         if not nodes:
             return NodeProcesses(unknown="no node reports the members")
@@ -117,6 +133,8 @@ async def _ask_all(plan: Plan) -> NodeProcesses:
         for node in nodes:
             if not _is_here(node):
                 return NodeProcesses(unknown=f"node {node} is on another machine")
+            if plan.credentials.headers and node not in plan.nodes:
+                return NodeProcesses(unknown=f"the login is not sent to {node}; add it to --node")
             try:
                 stats = await _get(session, node, "/stats")
             except aiohttp.ClientConnectorError:
@@ -135,7 +153,7 @@ async def _members(session: aiohttp.ClientSession, plan: Plan) -> list[Node]:
         except aiohttp.ClientConnectorError:
             continue
         try:
-            return parse_members(document)
+            return [replace(one, scheme=_scheme(plan)) for one in parse_members(document)]
         except ValueError:
             continue
     return []
@@ -144,7 +162,7 @@ async def _members(session: aiohttp.ClientSession, plan: Plan) -> list[Node]:
 async def _get(session: aiohttp.ClientSession, node: Node, path: str) -> object:
     """A JSON document of a node; None if it does not have it."""
     try:
-        async with session.get(f"http://{node}{path}") as response:
+        async with session.get(f"{node.url}{path}", allow_redirects=False) as response:
             return json.loads(await response.read()) if response.status == 200 else None
     except aiohttp.ClientConnectorError:
         raise

@@ -5,6 +5,7 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import IO, TypeVar
 
@@ -12,10 +13,11 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from dynamo.bench.options import NODES_VARIABLE, FiniteRange, node_list, quorum_text
+from dynamo.bench.options import FiniteRange, asks_nodes, credentials, quorum_text
 from dynamo.bench.plan import Node, Plan
 from dynamo.bench.report import to_json, to_table
 from dynamo.bench.run import Environment, run
+from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
 from dynamo.open_files import raise_limit
 from dynamo.terminal import plain_console
@@ -38,13 +40,11 @@ _QUORUMS = {
 """The quorum options and their help."""
 
 
-def _nodes(
-    context: click.Context, option: click.Parameter, urls: tuple[str, ...]
-) -> tuple[Node, ...]:
+def _nodes(urls: list[str]) -> tuple[Node, ...]:
     try:
-        return tuple(Node.parse(url) for url in node_list(urls))
+        return tuple(map(Node.parse, urls))
     except ValueError as error:
-        raise click.BadParameter(str(error)) from error
+        raise click.BadParameter(str(error), param_hint="'--node'") from error
 
 
 def _pids(context: click.Context, option: click.Parameter, text: str) -> tuple[int, ...]:
@@ -70,18 +70,7 @@ def _quorum_options(command: _F) -> _F:
     "\n  dynamo bench --node 127.0.0.1:8098,127.0.0.1:8099 --rate 2000"
     "\n  dynamo bench --read-fraction 0 --w all --duration-s 30 --json writes.json"
 )
-@click.option(
-    "--node",
-    "nodes",
-    metavar="URL",
-    multiple=True,
-    callback=_nodes,
-    default=["http://127.0.0.1:8098"],
-    show_default=True,
-    envvar=NODES_VARIABLE,
-    help="URL of a node. The connections are distributed over several, separated by commas. The"
-    f" environment variable {NODES_VARIABLE} sets the default.",
-)
+@partial(asks_nodes, several="share the connections")
 @click.option(
     "--direct",
     is_flag=True,
@@ -180,7 +169,7 @@ def _quorum_options(command: _F) -> _F:
 )
 def bench(
     *,
-    nodes: tuple[Node, ...],
+    urls: list[str],
     direct: bool,
     bucket_type: str,
     bucket: str,
@@ -207,7 +196,7 @@ def bench(
     they run on this machine.
     """
     plan = Plan(
-        nodes=nodes,
+        nodes=_nodes(urls),
         bucket_type=bucket_type,
         bucket=bucket,
         connections=connections,
@@ -225,6 +214,7 @@ def bench(
         preload=preload,
         seed=seed,
         direct=direct,
+        credentials=find_credentials(**credentials()),
     )
     if (files := raise_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
         raise click.ClickException(

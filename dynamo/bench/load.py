@@ -1,6 +1,7 @@
 """Manages the connections of the load generator, and ends requests that get no answer in time."""
 
 import asyncio
+import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -38,6 +39,8 @@ class Load:
         self._phases = phases
         self._phase = phases[0]  # for what all have in common
         self._kind = kind
+        has_tls = any(node.scheme == "https" for node in plan.nodes)
+        self._tls = plan.credentials.tls or (ssl.create_default_context() if has_tls else None)
         self._dials = [asyncio.Semaphore(DIALS_MAX) for _ in plan.nodes]
         self.sweep_s = max(SWEEP_S, plan.connections / SWEPT_PER_S_MAX)
         self._requests = [Requests(plan, node) for node in plan.nodes]
@@ -91,6 +94,7 @@ class Load:
                     lambda: connection,
                     address.host,
                     address.port,
+                    ssl=self._tls if address.scheme == "https" else None,
                 )
         except OSError as error:
             connection.connection_lost(error)  # uvloop omits this if it was made just too late
@@ -128,4 +132,8 @@ class Load:
 def _reason(error: OSError) -> str:
     if isinstance(error, TimeoutError):
         return "timeout"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return "certificate not trusted (--ca-file)"
+    if isinstance(error, ssl.SSLError):
+        return "no TLS"
     return "refused" if isinstance(error, ConnectionRefusedError) else "unreachable"

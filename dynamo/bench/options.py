@@ -1,20 +1,30 @@
-"""Option types shared by all commands: finite numbers, quorums, lists of nodes.
+"""Options shared by all commands: finite numbers, quorums, nodes, credentials.
 
-Imports only click, because `dynamo serve` loads this module too.
+Imports little, because `dynamo serve` loads this module too.
 """
 
 import math
-from collections.abc import Sequence
-from typing import cast
+import os
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TypeVar, cast
 
 import click
 from click.core import ParameterSource
+
+from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
 
 
 URL_DEFAULT = "http://127.0.0.1:8098"
+
+# Keys of `Context.meta`.
+_CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
+
+_F = TypeVar("_F", bound=Callable[..., object])
 
 
 class FiniteRange(click.FloatRange):
@@ -51,7 +61,14 @@ def node_list(given: Sequence[str]) -> list[str]:
 
 
 def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str]) -> list[str]:
-    if ctx.get_parameter_source("urls") is not ParameterSource.ENVIRONMENT:
+    source = ctx.get_parameter_source("urls")
+    if source is ParameterSource.COMMANDLINE:
+        if _LOCAL_URL in ctx.meta:
+            raise click.UsageError("--config names the node to ask: leave out --node")
+        _note(ctx, param, ",".join(node_list(given)))
+    if _LOCAL_URL in ctx.meta:
+        return [ctx.meta[_LOCAL_URL]]
+    if source is not ParameterSource.ENVIRONMENT:
         return node_list(given)
     try:
         urls = ctx.meta[NODES_VARIABLE] = node_list(given)
@@ -66,15 +83,75 @@ def blames_variable(ctx: click.Context, message: str) -> bool:
     return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
 
 
-asks_nodes = click.option(
-    "--node",
-    "urls",
-    multiple=True,
-    metavar="URL",
-    envvar=NODES_VARIABLE,
-    default=(URL_DEFAULT,),
-    callback=_node_urls,
-    help="The node to ask. Several, separated by commas, are tried in turn. The variable"
-    f" {NODES_VARIABLE} sets the default.  [default: {URL_DEFAULT}]",
-)
-"""The option of all commands that ask a cluster."""
+def credentials() -> CredentialOptions:
+    """What the options of the running command say. The rest comes from the environment."""
+    ctx = click.get_current_context(silent=True)
+    given: CredentialOptions = ctx.meta.get(_CREDENTIALS, {}) if ctx else {}
+    return given
+
+
+def repeated_options() -> list[str]:
+    """The options with which another command asks the same nodes. They have no password."""
+    words: list[str] = click.get_current_context().meta.get(_TYPED, [])
+    return words
+
+
+def _note(ctx: click.Context, param: click.Parameter, text: object) -> None:
+    ctx.meta.setdefault(_TYPED, []).extend([param.opts[0], str(text)])
+
+
+def _credential(ctx: click.Context, param: click.Parameter, given: str | Path | None) -> None:
+    if given is None:
+        return
+    kept = ctx.meta.setdefault(_CREDENTIALS, {})
+    _note(ctx, param, given)
+    if param.name != "ca_file" and kept.keys() & {"user", "login_file"}:
+        raise click.UsageError("give only one of --user, --login-file and --config")
+    if param.name == "config":
+        from dynamo.local_admin import local_admin_of
+
+        ctx.meta[_LOCAL_URL], kept["login_file"] = local_admin_of(Path(given))
+        return
+    kept[param.name] = given
+    if param.name == "user" and _may_ask_for_password(str(given)):
+        kept["password"] = click.prompt("Password", hide_input=True, err=True)
+
+
+def _may_ask_for_password(user: str) -> bool:
+    is_needed = user and ":" not in user and not os.environ.get(PASSWORD_VARIABLE)
+    return bool(is_needed and sys.stdin and sys.stdin.isatty())
+
+
+_CREDENTIAL_HELP = {
+    "--user": "Log in as this user, with DYNAMO_PASSWORD or a password that is asked for."
+    "  [variable: DYNAMO_USER]",
+    "--login-file": "Log in with the user:password in this file.  [variable: DYNAMO_LOGIN_FILE]",
+    "--ca-file": "Trust this certificate authority for https.  [variable: DYNAMO_CA_FILE]",
+    "--config": "Ask the node with this settings file, on this machine, as its local-admin.",
+}
+
+
+def asks_nodes(command: _F, *, several: str = "are tried in turn") -> _F:
+    """The options of all commands that ask a cluster. It gets `urls`, and calls `credentials`."""
+    for flag, text in reversed(_CREDENTIAL_HELP.items()):
+        is_name = flag == "--user"
+        command = click.option(
+            flag,
+            type=str if is_name else click.Path(path_type=Path, readable=False),
+            metavar="NAME" if is_name else "FILE",
+            callback=_credential,
+            expose_value=False,
+            is_eager=True,  # before --node, which --config replaces
+            help=text,
+        )(command)
+    return click.option(
+        "--node",
+        "urls",
+        multiple=True,
+        metavar="URL",
+        envvar=NODES_VARIABLE,
+        default=(URL_DEFAULT,),
+        callback=_node_urls,
+        help=f"The node to ask. Several, separated by commas, {several}. The variable"
+        f" {NODES_VARIABLE} sets the default.  [default: {URL_DEFAULT}]",
+    )(command)

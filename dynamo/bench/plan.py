@@ -1,8 +1,10 @@
 """All parameters of a benchmark run, with which it can be repeated. Pure."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from urllib.parse import quote, urlsplit
+
+from dynamo.credentials import Credentials
 
 
 class Operation(StrEnum):
@@ -18,18 +20,27 @@ class Node:
 
     host: str
     port: int
+    scheme: str = "http"
 
     @classmethod
     def parse(cls, url: str) -> "Node":
-        """Parse `http://host:port`.
+        """Parse `http://host:port` or `https://host:port`.
 
         Raises:
             ValueError: not such a URL.
         """
+        if "@" in url:  # the URL is not repeated, as it may have a password
+            raise ValueError("not a node: give user and password separately, not in the URL")
         parts = urlsplit(url)
-        if parts.scheme != "http" or not parts.hostname or not parts.port or parts.path.strip("/"):
+        is_http = parts.scheme in ("http", "https")
+        if not is_http or not parts.hostname or not parts.port or parts.path.strip("/"):
             raise ValueError(f"not a node: {url!r} (should look like http://127.0.0.1:8098)")
-        return cls(host=parts.hostname, port=parts.port)
+        return cls(host=parts.hostname, port=parts.port, scheme=parts.scheme)
+
+    @property
+    def url(self) -> str:
+        """The inverse of `parse`."""
+        return f"{self.scheme}://{self}"
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -55,6 +66,7 @@ class Plan:
         preload: write every key once before the run.
         seed: for the order of keys and the bytes of the value.
         direct: use all members of the cluster, and send each request to a primary of its key.
+        credentials: for all requests. They are left out of reports.
     """
 
     nodes: tuple[Node, ...]
@@ -75,6 +87,11 @@ class Plan:
     preload: bool
     seed: int
     direct: bool = False
+    credentials: Credentials = field(default_factory=Credentials)
+
+    def __post_init__(self) -> None:
+        for node in self.nodes:
+            self.credentials.require_safe(node.url)
 
     @property
     def bucket_path(self) -> str:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from rich.console import Group
 from rich.table import Table
@@ -11,11 +11,14 @@ from rich.text import Text
 from dynamo.bench.interpreter import interpreter
 from dynamo.bench.plan import Plan
 from dynamo.bench.summary import OperationSummary, Summary
+from dynamo.credentials import Credentials
 
 
 def to_json(plan: Plan, summary: Summary) -> str:
     """The parameters and the result as one JSON object."""
-    document = {"plan": asdict(plan), "result": asdict(summary), "interpreter": interpreter()}
+    parameters = asdict(replace(plan, credentials=Credentials()))
+    del parameters["credentials"]
+    document = {"plan": parameters, "result": asdict(summary), "interpreter": interpreter()}
     return json.dumps(document, indent=2)
 
 

@@ -20,7 +20,8 @@ class Requests:
 
     def __init__(self, plan: Plan, node: Node) -> None:
         value = Random(plan.seed).randbytes(plan.value_bytes)
-        host = f" HTTP/1.1\r\nHost: {node}\r\n"
+        login = "".join(f"{name}: {text}\r\n" for name, text in plan.credentials.headers.items())
+        host = f" HTTP/1.1\r\nHost: {node}\r\n{login}"
         about_value = (
             f"Content-Type: application/octet-stream\r\nContent-Length: {len(value)}\r\n\r\n"
         )

@@ -11,7 +11,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from dynamo.client.codecs import NO_CODEC, Codec, T
-from dynamo.client.errors import BadAnswer, ClientError, Refused, Unavailable, Unsupported
+from dynamo.client.errors import (
+    BadAnswer,
+    ClientError,
+    Denied,
+    RateLimited,
+    Refused,
+    Unavailable,
+    Unsupported,
+)
 from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_ttl_s, read_value
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
@@ -23,8 +31,14 @@ JsonObject = dict[str, Json]
 _NOT_FOUND = re.compile(rb'not found|\{.*"error": ?"notfound".*\}')  # of objects, of data types
 _TIMED_OUT = "request timed out"
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
-_ACKS = re.compile(r"\d{1,9}")
+_COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
+
+_REMEDIES = {
+    401: "give a login by DYNAMO_USER and DYNAMO_PASSWORD, or by DYNAMO_LOGIN_FILE",
+    403: "an administrator can allow it with `dynamo grant`",
+    426: "use an endpoint with https://",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +61,7 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
     text = _text(answer)
     definite = read or answer.headers.get("x-dynamo-definite", "").lower() == "true"
     acks_text = answer.headers.get("x-dynamo-acks", "")
-    acks = int(acks_text) if _ACKS.fullmatch(acks_text) else None
+    acks = int(acks_text) if _COUNT.fullmatch(acks_text) else None
     reason, *more = text.split("\n")
     if unsatisfied := _UNSATISFIED.fullmatch(reason):
         what, got, needed = unsatisfied.groups()
@@ -150,6 +164,11 @@ def expect(answer: Answer, *statuses: int, read: bool) -> None:
         return
     if _is_unknown_path(answer):
         raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
+    if answer.status in _REMEDIES:
+        raise Denied(answer.status, f"{_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
+    if answer.status == 429:
+        wait = answer.headers.get("retry-after", "")
+        raise RateLimited(_text(answer), float(wait) if _COUNT.fullmatch(wait) else 1.0)
     if 400 <= answer.status < 500:
         raise Refused(answer.status, _text(answer))
     raise BadAnswer(f"unexpected status {answer.status}: {_text(answer)}", definite=read)

@@ -29,8 +29,10 @@ from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, name_bytes, type_path
 from dynamo.client.requests import Request, checked_timeout_s
+from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.credentials import File, find_credentials
 from dynamo.errors import BadRequest, ConfigError
 
 
@@ -42,6 +44,9 @@ class Client:
 
     Reports such as `stats`, `members` and `ring` come from one node and show its own view. To ask a
     certain node, use a client with only that endpoint.
+
+    Attributes:
+        users: manages users and grants.
     """
 
     _connections_type: ClassVar[type[Connections]] = LoopConnections
@@ -54,29 +59,43 @@ class Client:
         rest_s: float = 2.0,
         direct: bool = True,
         all_members: bool = False,
+        user: str | None = None,
+        password: str | None = None,
+        login_file: File | None = None,
+        ca_file: File | None = None,
     ) -> None:
         """Create a client. Sends nothing yet.
 
         Args:
-            endpoints: `http://host:port` of one or more nodes.
+            endpoints: `http://host:port` or `https://host:port` of one or more nodes.
             timeout_s: the limit for one operation, over all attempts and endpoints.
             rest_s: pause before an endpoint that failed is pinged again.
             direct: prefer endpoints that are primaries of a request's key; if False, use all in
                 turn.
             all_members: also send requests to primaries that are no endpoints, at the addresses
-                that they advertise.
+                that they advertise. They get the login too.
+            user: for a cluster with logins. By default from the environment; "" for no login.
+            password: the user's; by default DYNAMO_PASSWORD.
+            login_file: a file with `user:password` that only its owner may read, instead of both.
+            ca_file: the authority of the nodes' certificates; by default DYNAMO_CA_FILE, or those
+                of the system.
 
         Raises:
-            ConfigError: an endpoint is not such a URL, or there is none; or `all_members` is
-                combined with `direct=False` or with https, which members do not speak.
+            ConfigError: an endpoint is not such a URL, or there is none; `all_members` is
+                combined with `direct=False`; the login or the CA file cannot be used; or the
+                password would go to another machine without TLS.
             BadRequest: `timeout_s` is not a finite positive number.
         """
         known = Endpoints(endpoints, rest_s=rest_s)
-        if all_members and (not direct or any(url.startswith("https:") for url in known.urls)):
-            raise ConfigError("all_members needs direct=True and endpoints with http://")
-        connect = partial(Transport, known, direct=direct, all_members=all_members)
+        if all_members and not direct:
+            raise ConfigError("all_members needs direct=True")
+        credentials = find_credentials(user, password, login_file, ca_file)
+        for url in known.urls:
+            credentials.require_safe(url)
+        connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
         self._shared = Shared(connections, checked_timeout_s(timeout_s), Loads(connections))
+        self.users = Users(self._shared)
 
     async def __aenter__(self) -> Self:
         self._shared.connections.enter()

@@ -12,6 +12,8 @@
     `-- RequestError          (dynamo/errors.py)
         |-- BadRequest
         |   `-- Refused       the server rejected the request: `status` (definite)
+        |       |-- Denied        the login, a grant or TLS is missing: 401, 403, 426
+        |       `-- RateLimited   too many requests: `retry_after_s`
         |-- QuorumError       too few replicas: `needed`, `got`
         `-- DeadlineExceeded  the time ran out after `acks` replicas had acknowledged
             `-- NoAnswer      the endpoint did not answer at all
@@ -126,3 +128,19 @@ class Refused(BadRequest):
     def __init__(self, status: int, text: str) -> None:
         super().__init__(f"{status}: {text}")
         self.status = status
+
+
+class Denied(Refused):
+    """The request lacks a valid login (401), a grant (403) or TLS (426). Retrying does not help."""
+
+
+class RateLimited(Refused):
+    """The user has made too many requests, or this address has tried too many wrong passwords.
+
+    Attributes:
+        retry_after_s: how long to wait before the next request.
+    """
+
+    def __init__(self, text: str, retry_after_s: float) -> None:
+        super().__init__(429, f"{text}; try again in {retry_after_s:g} s")
+        self.retry_after_s = retry_after_s

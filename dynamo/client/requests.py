@@ -21,7 +21,7 @@ class Request:
     path: str
     options: Sequence[Option] = ()
     headers: Mapping[str, str] = field(default_factory=dict)
-    body: bytes | None = None
+    body: bytes | None = field(default=None, repr=False)  # it may have a password
     is_idempotent: bool = False
     encoded_key: bytes | None = None
 

@@ -20,8 +20,10 @@ from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.network.blocking import BlockingConnections, finish, iterate
 from dynamo.client.paths import Name
+from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.credentials import File
 
 _A = TypeVar("_A")
 _P = ParamSpec("_P")
@@ -110,6 +112,20 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     local = _blocking(BucketClient.local)
 
 
+class SyncUsers(_Wrapper[Users]):
+    """The users of a cluster; see `Users`."""
+
+    all = _blocking(Users.all)
+    get = _blocking(Users.get)
+    add = _blocking(Users.add)
+    set_password = _blocking(Users.set_password)
+    drop_old_password = _blocking(Users.drop_old_password)
+    limit = _blocking(Users.limit)
+    grant = _blocking(Users.grant)
+    revoke = _blocking(Users.revoke)
+    remove = _blocking(Users.remove)
+
+
 class _BlockingClient(Client):
     _connections_type = BlockingConnections
 
@@ -130,12 +146,25 @@ class SyncClient(_Wrapper[Client]):
         rest_s: float = 2.0,
         direct: bool = True,
         all_members: bool = False,
+        user: str | None = None,
+        password: str | None = None,
+        login_file: File | None = None,
+        ca_file: File | None = None,
     ) -> None:
         """Create a client. Sends nothing yet. The arguments are those of `Client`."""
         client = _BlockingClient(
-            endpoints, timeout_s=timeout_s, rest_s=rest_s, direct=direct, all_members=all_members
+            endpoints,
+            timeout_s=timeout_s,
+            rest_s=rest_s,
+            direct=direct,
+            all_members=all_members,
+            user=user,
+            password=password,
+            login_file=login_file,
+            ca_file=ca_file,
         )
         super().__init__(client)
+        self.users = SyncUsers(client.users)
 
     def __enter__(self) -> Self:
         finish(self._wrapped.__aenter__())

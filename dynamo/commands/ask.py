@@ -15,6 +15,7 @@ from functools import partial
 import click
 from rich.console import Console
 
+from dynamo.bench.options import credentials
 from dynamo.client.answers import Json
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
@@ -43,7 +44,7 @@ class Target:
 
     def client(self) -> Client:
         """A new client, to be used with `async with`."""
-        return Client(self.urls, timeout_s=self.timeout_s, direct=False)
+        return Client(self.urls, timeout_s=self.timeout_s, direct=False, **credentials())
 
     def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""

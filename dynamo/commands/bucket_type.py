@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import click
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
@@ -171,21 +171,21 @@ async def _without_status(work: Coroutine[object, object, Exit]) -> Exit:
 
 
 async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
     click.echo(f"{name} created; `dynamo bucket-type activate {name}` makes it usable")
     return Exit.DONE
 
 
 async def _activate(urls: Sequence[str], name: str) -> Exit:
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         is_new = await client.activate_bucket_type(name)
     click.echo(f"{name} has been activated" if is_new else f"{name} is active already")
     return Exit.DONE
 
 
 async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
@@ -195,7 +195,7 @@ async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
 
 
 async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             report = await client.bucket_type(name)
         except Refused as refused:
@@ -225,7 +225,7 @@ def _describe(seen: Status) -> str:
 
 
 async def _list(urls: Sequence[str], *, as_json: bool) -> Exit:
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         report = await client.bucket_types()
     seen = checked(report, Types)
     if as_json:

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import click
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.bucket_requests import LISTING_S
 from dynamo.client.errors import Refused
@@ -37,7 +37,7 @@ def keys(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool, nam
     Prints them one to a line, in no order; a key with unprintable characters as a JSON string. This
     reads the whole bucket. If the exit status is not 0, the list is incomplete.
     """
-    with SyncClient(urls) as client:
+    with SyncClient(urls, **credentials()) as client:
         listed = client.bucket(name, bucket_type=bucket_type).list_keys(timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)
 
@@ -52,7 +52,7 @@ def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) 
 
     Prints those of one bucket type, like `dynamo keys`. `dynamo bucket-type list` shows the types.
     """
-    with SyncClient(urls) as client:
+    with SyncClient(urls, **credentials()) as client:
         listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)
 
@@ -82,7 +82,7 @@ def bucket() -> None:
 @_name
 def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
     """Print all properties of a bucket."""
-    with SyncClient(urls) as client:
+    with SyncClient(urls, **credentials()) as client:
         properties = client.bucket(name, bucket_type=bucket_type).properties()
     (print_json if as_json else print_properties)(properties)
 
@@ -102,7 +102,7 @@ def update(
     """
     if not allow_unknown:
         check_names(properties)
-    with SyncClient(urls) as client:
+    with SyncClient(urls, **credentials()) as client:
         changed = client.bucket(name, bucket_type=bucket_type)
         try:
             changed.set_properties(properties, allow_unknown=True)
@@ -117,6 +117,6 @@ def update(
 @_name
 def reset(urls: list[str], bucket_type: str, name: str) -> None:
     """Give a bucket the properties of its type again. Its keys stay."""
-    with SyncClient(urls) as client:
+    with SyncClient(urls, **credentials()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{one_line(name)} has the properties of its type")

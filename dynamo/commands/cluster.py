@@ -6,9 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import click
-from click.core import ParameterSource
 
-from dynamo.bench.options import FiniteRange, asks_nodes
+from dynamo.bench.options import FiniteRange, asks_nodes, credentials, repeated_options
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
@@ -132,9 +131,9 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     if as_json:
         print_json(answer)
     elif plan is None:
-        print_preview(preview, _command(urls, "change", "--commit", preview.plan))
+        print_preview(preview, _command("change", "--commit", preview.plan))
     else:
-        click.echo(f"plan {plan} has begun; to follow it: {_command(urls, 'status')}")
+        click.echo(f"plan {plan} has begun; to follow it: {_command('status')}")
 
 
 @cluster.command()
@@ -172,7 +171,7 @@ def abort(urls: list[str]) -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> JsonObject:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
             return await request(client)
 
     return asyncio.run(asked())
@@ -192,8 +191,6 @@ def _is_settled(now: MoveStatus) -> bool:
     return now.is_settled and not any(node.refills for node in now.nodes)
 
 
-def _command(urls: Sequence[str], *arguments: str) -> str:
+def _command(*arguments: str) -> str:
     """Another command that asks the same nodes."""
-    source = click.get_current_context().get_parameter_source("urls")
-    nodes = ["--node", ",".join(urls)] if source is ParameterSource.COMMANDLINE else []
-    return shlex.join(["dynamo", "cluster", *arguments, *nodes])
+    return shlex.join(["dynamo", "cluster", *arguments, *repeated_options()])

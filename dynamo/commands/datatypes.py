@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from dynamo.bench.options import credentials
 from dynamo.client.answers import Json
 from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.datatypes.operations import Increment, Members
@@ -26,7 +27,9 @@ def _updates(command: Command) -> Command:
 
 @contextmanager
 def _bucket(target: Target) -> Iterator[SyncBucketClient]:
-    with SyncClient(target.urls, timeout_s=target.timeout_s, direct=False) as client:
+    with SyncClient(
+        target.urls, timeout_s=target.timeout_s, direct=False, **credentials()
+    ) as client:
         yield client.bucket(target.bucket, bucket_type=target.bucket_type)
 
 

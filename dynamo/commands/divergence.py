@@ -8,7 +8,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
@@ -52,7 +52,7 @@ def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str], keys_max: int) -> JsonObject:
-    async with Client(urls, timeout_s=TIMEOUT_S) as client:
+    async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
         return await client.divergence(keys_max=keys_max)
 
 

@@ -6,9 +6,8 @@ from typing import Final
 
 import click
 import msgspec
-from click.core import ParameterSource
 
-from dynamo.bench.options import FiniteRange, asks_nodes
+from dynamo.bench.options import FiniteRange, asks_nodes, repeated_options
 from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
@@ -39,7 +38,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     A write that cannot reach a node is kept as a hint on another until it returns.
     """
     if ctx.invoked_subcommand is not None:
-        if as_json or ctx.get_parameter_source("urls") is ParameterSource.COMMANDLINE:
+        if as_json or repeated_options():
             raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
         return
     each = asyncio.run(_ask(urls))

@@ -10,6 +10,7 @@ from typing import Final, Literal, NamedTuple
 
 import click
 
+from dynamo.bench.options import credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of
@@ -51,11 +52,11 @@ async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
     """
     for url in urls if len(urls) > 1 else ():
         with suppress(DynamoError):
-            async with Client([url], timeout_s=PING_S_MAX) as client:
+            async with Client([url], timeout_s=PING_S_MAX, **credentials()) as client:
                 await client.ping()
             urls = [url]
             break
-    async with Client(urls, timeout_s=ANSWER_S_MAX) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         yield OneNode(client, await members_of(client))
 
 

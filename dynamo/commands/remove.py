@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import click
 import msgspec
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
 from dynamo.core.moves.report import MoveStatus
@@ -46,7 +46,7 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
 async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
     """Warn if keys or replicas are lost when a node is removed, or if that is not known."""
     try:
-        async with Client(urls, timeout_s=STATUS_S_MAX) as client:
+        async with Client(urls, timeout_s=STATUS_S_MAX, **credentials()) as client:
             status = checked(await client.cluster(), MoveStatus)
             partitions = checked(await client.stats(), _Ring).ring_num_partitions
     except DynamoError:
@@ -66,5 +66,5 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
 
 
 async def _remove(urls: Sequence[str], node: str, *, even_if_up: bool) -> None:
-    async with Client(urls, timeout_s=TIMEOUT_S) as client:
+    async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
         await client.remove(node, even_if_up=even_if_up)

@@ -9,7 +9,7 @@ any more.
 import asyncio
 import signal
 from collections.abc import Awaitable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,13 +19,13 @@ from rich.table import Table
 from rich.text import Text
 
 from dynamo import advice
-from dynamo.client.client import Client
 from dynamo.client.reports import Load, Members, checked, members_of, seen_up
+from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.commands.up_moves import MoveLines
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.report import MoveStatus
 from dynamo.errors import DynamoError
-from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
+from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import removed_in
 
@@ -100,7 +100,7 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
         return 0
     try:
         _print_advice(cluster, console)
-        _print_first_steps(cluster, console)
+        print_first_steps(cluster, console)
         status = await _watch(cluster, console, stopping)
         left = await _left_running(cluster)
         console.print("stopping all nodes")
@@ -115,14 +115,7 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
 async def _left_running(cluster: LocalCluster) -> list[str]:
     """Messages about nodes that a user started again, which `dynamo up` does not stop."""
     died = [node for node in cluster.nodes.values() if node.state is ProcessState.DIED]
-    async with AsyncExitStack() as open_here:
-        clients = {
-            node.node_id: await open_here.enter_async_context(
-                Client([node.url], timeout_s=ASK_S_MAX)
-            )
-            for node in died
-        }
-        now = await _observe(cluster, clients)
+    now = await _observe(cluster, died)
     return [
         f"{node.node_id} still runs{_as_process(pid)}; it was started by hand, so stop it by hand"
         for node in died
@@ -157,59 +150,19 @@ def _print_advice(cluster: LocalCluster, console: Console) -> None:
         console.print(f"Warning: {sentence}")
 
 
-def _print_first_steps(cluster: LocalCluster, console: Console) -> None:
-    for node in cluster.nodes.values():
-        console.print(
-            f"{node.node_id}: HTTP on {node.url}, peers on {node.config.rpc_address},"
-            f" process {node.pid}, log {node.log_path}"
-        )
-    first, last = cluster.urls[0], cluster.urls[-1]
-    through = " through one node and a read through another" if first != last else " and a read"
-    console.print(f"\nTry, in another terminal, a write{through}:")
-    console.print(
-        "  curl -X PUT -H 'Content-Type: text/plain' -d hello " + f"{first}/buckets/b/keys/k"
-    )
-    console.print(f"  curl {last}/buckets/b/keys/k")
-    console.print(f"  dynamo status --node {first}")
-    console.print(f"\nThe console is at {first}/console")
-    _print_redis_ports(cluster, console)
-    if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
-        console.print(
-            f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
-            " unless the settings name one; raise it in the properties of a bucket or type."
-        )
-    console.print("\nCtrl-C stops all nodes.")
-
-
-def _print_redis_ports(cluster: LocalCluster, console: Console) -> None:
-    configs = [node.config for node in cluster.nodes.values()]
-    if ports := [str(config.redis_port) for config in configs if config.redis_port]:
-        console.print(
-            f"Redis clients connect to port {', '.join(ports)}: redis-cli -p {ports[0]} set k hello"
-        )
-    for config in configs:
-        if not config.redis_port:
-            port = config.http_port + REDIS_PORT_OFFSET
-            console.print(f"{config.node_id} serves no Redis clients: port {port} is not available")
-
-
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
     """Show events until `stopping` is set (returns 0) or no node is left (returns 1)."""
     before: dict[NodeId, NodeView] = {}
     moves = MoveLines()
-    async with AsyncExitStack() as open_here:
-        clients = {
-            node_id: await open_here.enter_async_context(Client([node.url], timeout_s=ASK_S_MAX))
-            for node_id, node in cluster.nodes.items()
-        }
+    with ExitStack() as open_here:
         live = None
         if console.is_terminal:
             live = open_here.enter_context(Live(console=console, auto_refresh=False))
         while True:
             is_last = stopping.is_set()  # one more look, for nodes that have left just now
-            now = await _observe(cluster, clients)
+            now = await _observe(cluster, list(cluster.nodes.values()))
             for node in await cluster.drop({name for name in now if now[name].is_removed}):
-                del clients[node.node_id], now[node.node_id]
+                del now[node.node_id]
                 console.print(
                     f"{node.node_id} is no member any more; {node.log_path.parent} can be deleted"
                 )
@@ -218,7 +171,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             for node in cluster.nodes.values():
                 for line in events(node, before.get(node.node_id), now[node.node_id]):
                     console.print(line)
-            answering = [clients[name] for name in now if now[name].load is not None]
+            answering = [cluster.nodes[name] for name in now if now[name].load is not None]
             for line in await _moved(moves, answering[0]) if answering else ():
                 console.print(line)
             if live is not None:
@@ -230,20 +183,20 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             await _run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
 
 
-async def _moved(moves: MoveLines, client: Client) -> list[str]:
+async def _moved(moves: MoveLines, node: NodeProcess) -> list[str]:
     try:
-        report = checked(await client.cluster(), MoveStatus)
+        async with node.client(ASK_S_MAX) as client:
+            report = checked(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
     return moves.after(report, asyncio.get_running_loop().time())
 
 
-async def _observe(
-    cluster: LocalCluster, clients: Mapping[NodeId, Client]
-) -> dict[NodeId, NodeView]:
+async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[NodeId, NodeView]:
     # Before the nodes are asked: if one has ended because it left, their answers say so.
     states = {node_id: node.state for node_id, node in cluster.nodes.items()}
-    answers = dict(zip(clients, await asyncio.gather(*map(_ask, clients.values())), strict=True))
+    said = await asyncio.gather(*map(_ask, nodes))
+    answers = {node.node_id: answer for node, answer in zip(nodes, said, strict=True)}
     reports = [answer.members for answer in answers.values() if answer is not None]
     removed = removed_in(reports)
     views = {}
@@ -271,9 +224,10 @@ class _Answer(NamedTuple):
     pid: int
 
 
-async def _ask(client: Client) -> _Answer | None:
+async def _ask(node: NodeProcess) -> _Answer | None:
     try:
-        members, stats = await members_of(client), await client.stats()
+        async with node.client(ASK_S_MAX) as client:  # anew, as each start has another login
+            members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")
         return _Answer(members, checked(stats, Load), pid if isinstance(pid, int) else 0)
     except DynamoError:
@@ -333,7 +287,7 @@ def _columns(
         pid = view.other_pid or node.pid or ""
         table.add_row(
             node.node_id,
-            node.url.removeprefix("http://"),
+            node.url.partition("://")[2],
             *([str(pid)] if with_pid else []),
             Text(view.process, style=_COLOURS[view.state] if view.other_pid is None else "yellow"),
             f"up: {view.up_by} of {view.asked}",

@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
@@ -45,7 +45,7 @@ def upgrade(urls: list[str], yes: bool) -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> UpgradeStatus:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
             return await request(client)
 
     try:

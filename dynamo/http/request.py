@@ -14,7 +14,7 @@ Headers = Mapping[str, str]
 VARYING: Final = frozenset({b"content-length", b"x-riak-vclock", b"x-dynamo-session"})
 """The headers that differ from one request of a client to the next."""
 
-_UNKNOWN: Final = Origin("", is_loopback=False, is_encrypted=False)
+_UNKNOWN: Final = Origin("", is_local=False, is_encrypted=False)
 
 
 class Derived(dict[Callable[[Headers], object], object]):

@@ -16,8 +16,10 @@ from typing import Final, Self, cast
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.ids import NodeId
+from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import ConfigError, StartupError
-from dynamo.local.cluster_directory import DATA, ClusterDirectory, number_of
+from dynamo.local import locks
+from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
 from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
 from dynamo.ports import http_port, redis_port, rpc_port
@@ -57,6 +59,7 @@ class LocalCluster:
     Attributes:
         data_dir: the common directory.
         nodes: the nodes by id, in order, without removed ones; empty before the start.
+        is_secure: it has TLS and logins; known after the start.
     """
 
     def __init__(
@@ -70,6 +73,7 @@ class LocalCluster:
         adjust: Adjust = lambda config: config,
         command: Sequence[str] = COMMAND,
         serves_redis: bool = False,
+        secure: bool = False,
     ) -> None:
         """Describe the cluster. Starts nothing yet.
 
@@ -85,6 +89,7 @@ class LocalCluster:
             adjust: changes the settings of each node before its start.
             command: the command to run instead of `python -m dynamo`.
             serves_redis: open the Redis port of each node, unless another program has it.
+            secure: use TLS and require logins, from now on; see `credentials`.
         """
         self.nodes: dict[NodeId, NodeProcess] = {}
         self.data_dir = data_dir
@@ -95,12 +100,18 @@ class LocalCluster:
         self._adjust = adjust
         self._command = command
         self._serves_redis = serves_redis
+        self.is_secure = secure
         self._directory: ClusterDirectory | None = None
 
     @property
     def urls(self) -> list[str]:
         """The HTTP addresses of the nodes."""
         return [node.url for node in self.nodes.values()]
+
+    @property
+    def credentials(self) -> CredentialOptions:
+        """The arguments with which a client may do anything at `urls`."""
+        return locks.admin_credentials(self.data_dir) if self.is_secure else NO_LOGIN
 
     @property
     def founders(self) -> int:
@@ -134,6 +145,8 @@ class LocalCluster:
             await self._start(list(self.nodes.values()))
             if self._opened().is_new:
                 await self.settled()
+            if self.is_secure:
+                await locks.make_admin(self.data_dir, self._serving()[0])
         except BaseException:
             await self.stop()
             raise
@@ -155,6 +168,7 @@ class LocalCluster:
         node_ids = directory.unused_ids(count)
         of_nodes = [replace(one, node=adjust(one.node)) for one in self._settings(node_ids)]
         self._require_startable(of_nodes)
+        self._certify(of_nodes)
         directory.add(node_ids)
         seeds = tuple(map(self._seed, node_ids))
         for node in self.nodes.values():  # its present seeds may all be gone at its next start
@@ -242,14 +256,21 @@ class LocalCluster:
         assert self._directory is None, "the cluster runs already"
         directory = ClusterDirectory(self.data_dir, nodes=self._count, fresh=self._fresh)
         self._directory = directory
+        self.is_secure |= (directory.path / ADMIN_LOGIN).exists()
         self._shared = shared = self._shared or _load_shared(directory)
         of_nodes = self._settings(directory.node_ids)
         directory.require_same_cluster(shared.cluster.name, shared.cluster.partitions)
         self._require_startable(of_nodes)
+        self._certify(of_nodes)
         _save_shared(shared, directory)
         self.nodes.clear()
         for settings in of_nodes:
             self._make(settings)
+
+    def _certify(self, of_nodes: Sequence[Settings]) -> None:
+        if self.is_secure:
+            configs = [settings.node for settings in of_nodes]
+            locks.issue_certificates(self.data_dir, of_nodes[0].cluster.name, configs)
 
     def _require_startable(self, of_nodes: Sequence[Settings]) -> None:
         for settings in of_nodes:
@@ -284,6 +305,8 @@ class LocalCluster:
         configs = [replace(self._config(node), seeds=seeds) for node in node_ids]
         if self._serves_redis:
             configs = list(map(_with_redis_port, configs))
+        if self.is_secure:
+            configs = list(map(locks.locked, configs))
         return [Settings(cluster=cluster, node=self._adjust(config)) for config in configs]
 
     def _seed(self, node_id: NodeId) -> Seed:

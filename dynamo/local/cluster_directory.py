@@ -6,6 +6,7 @@
     data_dir/n1/data/         its data
     data_dir/dynamo-up.toml   the settings shared by all nodes, as last given
     data_dir/members.json     exists once nodes were added or removed; see `_History`
+    data_dir/certs/           with admin.login, of a secure cluster; see `locks.py`
 
 The node processes inherit the locked file. The lock is released when all of them have ended, in any
 way, so it cannot be stale like a process id in a file.
@@ -32,6 +33,10 @@ MARKER: Final = "dynamo-up.json"
 SHARED: Final = "dynamo-up.toml"
 
 HISTORY: Final = "members.json"
+
+CERTS: Final = "certs"
+
+ADMIN_LOGIN: Final = "admin.login"
 
 DATA: Final = "data"
 """The data directory inside the directory of a node."""
@@ -237,6 +242,8 @@ class ClusterDirectory:
         for _, directory in list(self._node_directories()):
             shutil.rmtree(directory)
         self.shared_path.unlink(missing_ok=True)
+        shutil.rmtree(self.path / CERTS, ignore_errors=True)
+        (self.path / ADMIN_LOGIN).unlink(missing_ok=True)
 
     def _highest_number(self) -> int:
         return max((number for number, _ in self._node_directories()), default=0)

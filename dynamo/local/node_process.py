@@ -19,7 +19,10 @@ from typing import Final
 from dynamo.client.client import Client
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
+from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
+from dynamo.local_admin import local_address, local_url
 from dynamo.settings import Settings, write
 
 COMMAND: Final = (sys.executable, "-m", "dynamo")
@@ -33,12 +36,9 @@ _PING_S_MAX: Final = 1.0
 _POLL_S: Final = 0.05
 _LAST_WORDS_BYTES_MAX: Final = 4096
 
-# Nodes make no TLS connections, but aiohttp reads all root certificates when it is imported. That
-# is an eighth of a node's start.
+# Nodes trust only their cluster's authority, but aiohttp reads all root certificates when it is
+# imported. That is an eighth of a node's start.
 _ENVIRONMENT: Final = {"SSL_CERT_FILE": os.devnull}
-
-# The addresses to connect to if a node listens on a wildcard.
-_LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 class ProcessState(enum.StrEnum):
@@ -97,9 +97,24 @@ class NodeProcess:
 
     @property
     def url(self) -> str:
-        """Its HTTP address."""
-        http = self.config.http_address
-        return f"http://{http._replace(host=_LOOPBACK.get(http.host, http.host))}"
+        """Its HTTP address; with https if it shows clients a certificate of its cluster."""
+        has_tls = self.config.certs_dir and not self.config.http_cert
+        return f"{'https' if has_tls else 'http'}://{local_address(self.config)}"
+
+    def client(self, timeout_s: float) -> Client:
+        """A client that may ask it anything, until its next start.
+
+        Raises:
+            ConfigError: it has logins, and has not written that of `local-admin` yet.
+        """
+        login: CredentialOptions = NO_LOGIN
+        if self.config.logins != "off":
+            login = {"login_file": self._data_dir / LOCAL_ADMIN}
+        return Client([local_url(self.config)], timeout_s=timeout_s, **login)
+
+    @property
+    def _data_dir(self) -> Path:
+        return self.settings_path.parent / self.config.data_dir
 
     @property
     def state(self) -> ProcessState:
@@ -167,7 +182,7 @@ class NodeProcess:
         try:
             async with (
                 asyncio.timeout(timeout_s),
-                Client([self.url], timeout_s=_PING_S_MAX) as client,
+                Client([local_url(self.config)], timeout_s=_PING_S_MAX, **NO_LOGIN) as client,
             ):
                 await self._until_answered(client)
         except TimeoutError:
@@ -245,12 +260,11 @@ class NodeProcess:
             StartupError: the data cannot be deleted.
         """
         assert self.pid is None, f"{self.node_id} runs"
-        data_dir = self.settings_path.parent / self.config.data_dir
         try:
             with suppress(FileNotFoundError):
-                shutil.rmtree(data_dir)
+                shutil.rmtree(self._data_dir)
         except OSError as error:
-            raise StartupError(f"cannot empty {data_dir}: {error.strerror}") from error
+            raise StartupError(f"cannot empty {self._data_dir}: {error.strerror}") from error
 
     def _signal(self, number: signal.Signals) -> None:
         if self.pid is not None:

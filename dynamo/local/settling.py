@@ -8,7 +8,6 @@ from collections.abc import Iterable, Set
 from contextlib import suppress
 from typing import Final
 
-from dynamo.client.client import Client
 from dynamo.client.reports import Members, members_of
 from dynamo.core.cluster.routing_table import decode_table
 from dynamo.errors import DynamoError
@@ -29,20 +28,20 @@ async def ask_removed(nodes: Iterable[NodeProcess]) -> set[str]:
     reports = []
     for node in nodes:
         with suppress(DynamoError):
-            async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
+            async with node.client(_ASK_S_MAX) as client:
                 reports.append(await members_of(client))
     return removed_in(reports)
 
 
 async def until_connected(node: NodeProcess, peers: Set[str]) -> None:
     """Wait until a node reaches all these peers. The caller sets the deadline."""
-    async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
-        while True:
-            with suppress(DynamoError):
+    while True:
+        with suppress(DynamoError):
+            async with node.client(_ASK_S_MAX) as client:
                 report = await members_of(client)
-                if peers <= {one.node for one in report.members if one.opinion == "up"}:
-                    return
-            await asyncio.sleep(POLL_S)
+            if peers <= {one.node for one in report.members if one.opinion == "up"}:
+                return
+        await asyncio.sleep(POLL_S)
 
 
 async def unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
@@ -55,7 +54,7 @@ async def unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
     epochs = set()
     for node in nodes:
         try:
-            async with Client([node.url], timeout_s=_ASK_S_MAX) as client:
+            async with node.client(_ASK_S_MAX) as client:
                 report, table = await members_of(client), decode_table(await client.placement())
         except DynamoError as error:
             return f"{node.node_id} does not answer: {error}"

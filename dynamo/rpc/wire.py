@@ -11,7 +11,6 @@ from functools import partial
 from typing import Protocol
 
 from dynamo.core.ids import Address
-from dynamo.listener import TLS_SHUTDOWN_S_MAX
 from dynamo.listener import Listener as PortListener
 from dynamo.rpc.names import Name
 from dynamo.tls.certificates import Certificates
@@ -63,7 +62,7 @@ class TcpWire:
         connect = partial(asyncio.get_running_loop().create_connection, factory)
         if self._certificates and self._dials_tls:
             context = self._certificates.contexts.to_peers
-            connect = partial(connect, ssl=context, ssl_shutdown_timeout=TLS_SHUTDOWN_S_MAX)
+            connect = partial(connect, ssl=context)
         *first, last = await self._names.setdefault(address.host, Name(address.host)).addresses()
         for host in first:
             with suppress(OSError):

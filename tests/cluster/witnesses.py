@@ -41,13 +41,13 @@ class Witnesses:
         self._sent = [0] * keys
         self._is_stopping = False
 
-    async def write_all(self, urls):
-        async with Client(urls) as client:
+    async def write_all(self, urls, **options):
+        async with Client(urls, **options) as client:
             await client.bucket(self._bucket).set_properties({"allow_mult": True})
-        await self._each_key(urls, self._write)
+        await self._each_key(urls, self._write, **options)
 
-    async def read_all(self, urls):
-        await self._each_key(urls, self._read)
+    async def read_all(self, urls, **options):
+        await self._each_key(urls, self._read, **options)
 
     @asynccontextmanager
     async def asking(self, urls, **options):
@@ -66,14 +66,14 @@ class Witnesses:
         wanted = self.answered + requests
         await eventually(lambda: self.answered >= wanted, within_s=60, what="clients are answered")
 
-    async def _each_key(self, urls, do):
+    async def _each_key(self, urls, do, **options):
         keys = iter(range(len(self._sent)))
 
         async def work(bucket):
             for key in keys:
                 await do(bucket, key)
 
-        async with Client(urls) as client, asyncio.TaskGroup() as group:
+        async with Client(urls, **options) as client, asyncio.TaskGroup() as group:
             for _ in range(_AT_ONCE):
                 group.create_task(work(client.bucket(self._bucket)))
 

@@ -84,12 +84,14 @@ class Endpoints:
 
 def origin_of(url: str) -> str:
     """Check that a URL is only `http://host:port`, and normalize it."""
+    if "@" in str(url):  # the URL is not repeated, as it may have a password
+        raise ConfigError("not an endpoint: give user and password separately, not in the URL")
     try:
         parts = urlsplit(url)
         wrong = parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0
         (parts.hostname or "").encode("idna")  # as the resolver will: no empty or overlong label
     except ValueError:
         wrong = True
-    if wrong or parts.path.strip("/") or parts.query or parts.fragment or parts.username:
+    if wrong or parts.path.strip("/") or parts.query or parts.fragment:
         raise ConfigError(f"not an endpoint: {url!r} (should look like http://127.0.0.1:8098)")
     return f"{parts.scheme}://{parts.netloc}"

@@ -37,18 +37,19 @@ class Routing:
         endpoints: Endpoints,
         fetch: Callable[[str], Awaitable[RoutingTable]],
         *,
-        all_members: bool,
+        may_use: Callable[[str], bool] | None,
     ) -> None:
         """Start without a placement.
 
         Args:
             endpoints: those that the client was given.
             fetch: gets the placement from an endpoint, within a time limit.
-            all_members: also use the advertised addresses of members that are no endpoints.
+            may_use: whether an advertised address that is no endpoint may be used; None for none.
         """
         self._endpoints = endpoints
         self._fetch = fetch
-        self._all_members = all_members
+        self._may_use = may_use
+        self._scheme = "https" if any(u.startswith("https:") for u in endpoints.urls) else "http"
         self._now_s = asyncio.get_running_loop().time
         self._table: RoutingTable | None = None
         self._named: dict[str, str] = {}  # by endpoint, the node that it said it is
@@ -119,10 +120,10 @@ class Routing:
         advertised = {}
         for node, address in table.members.items():
             with suppress(ConfigError):
-                advertised[origin_of(f"http://{address}")] = node
+                advertised[origin_of(f"{self._scheme}://{address}")] = node
         nodes = advertised | self._named
         given = self._endpoints.urls
-        usable = [*advertised, *given] if self._all_members else given
+        usable = [*filter(self._may_use, advertised), *given] if self._may_use else given
         self._urls = {nodes[url]: url for url in usable if url in nodes}
         self._unknown = set(given) - nodes.keys()
         self._endpoints.forget_all_but(usable)

@@ -19,6 +19,7 @@ from dynamo.client.network.routing import Routing
 from dynamo.client.paths import query_text
 from dynamo.client.requests import Attempt, Request, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.credentials import Credentials
 from dynamo.errors import DynamoError
 
 _CONNECTIONS_MAX = 100
@@ -42,12 +43,14 @@ class Transport:
     """The connections to the endpoints of one cluster; made inside a running loop."""
 
     def __init__(
-        self, endpoints: Endpoints, *, direct: bool = True, all_members: bool = False
+        self, endpoints: Endpoints, credentials: Credentials, *, direct: bool, all_members: bool
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
+        tls = credentials.tls or True
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=_CONNECTIONS_MAX),
+            connector=aiohttp.TCPConnector(limit=_CONNECTIONS_MAX, ssl=tls),
+            headers=credentials.headers,
             cookie_jar=aiohttp.DummyCookieJar(),
             # The application handles Content-Encoding: values are returned exactly as stored.
             auto_decompress=False,
@@ -58,9 +61,10 @@ class Transport:
             middlewares=(_send_once,),
         )
         # Pings must not wait for a connection while many requests wait for answers.
-        self._pings = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+        self._pings = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, ssl=tls))
         self._failover = Failover(endpoints, self._answers)
-        self._routing = Routing(endpoints, self._placement, all_members=all_members)
+        may_use = credentials.may_go_to if all_members else None
+        self._routing = Routing(endpoints, self._placement, may_use=may_use)
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
     async def close(self) -> None:
@@ -188,14 +192,24 @@ def _translate_errors(request: Request, url: str) -> Iterator[None]:
     read = request.is_read
     try:
         yield
+    except aiohttp.ClientConnectorCertificateError as error:
+        why = getattr(error.certificate_error, "verify_message", "").rstrip(".")
+        raise Unreachable(
+            f"the certificate of {url} is not trusted: {why}; give the cluster's ca.pem as the CA"
+            " file (DYNAMO_CA_FILE), and use a host that the certificate names"
+        ) from error
+    except aiohttp.ClientConnectorSSLError as error:
+        raise Unreachable(
+            f"no TLS with {url}: {error.os_error}; a node needs certs_dir or http_cert for https://"
+        ) from error
     except aiohttp.ClientConnectorError as error:
         raise Unreachable(f"cannot connect to {url}: {error.os_error}") from error
     except aiohttp.ConnectionTimeoutError as error:
         raise Unreachable(f"cannot connect to {url} in time") from error
     except TimeoutError as error:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
-    except aiohttp.ClientResponseError as error:
-        raise BadAnswer(f"{url} does not speak HTTP: {error.message}", definite=read) from error
+    except aiohttp.ClientResponseError as error:  # its repr has the headers, with the password
+        raise BadAnswer(f"{url} does not speak HTTP: {error.message}", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 

@@ -34,6 +34,9 @@ class UserChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     revoke: _Grants = []
     requests_per_s: Annotated[int, msgspec.Meta(ge=0, le=RATE_MAX)] | None = None
 
+    def __repr__(self) -> str:
+        return f"UserChange(grant={self.grant}, revoke={self.revoke}, ...)"
+
 
 class UserInfo(msgspec.Struct, frozen=True, kw_only=True):
     """A user, without secrets.
@@ -73,3 +76,6 @@ class UserChanged(msgspec.Struct, frozen=True, kw_only=True):
     user: UserInfo | None
     password: str | None
     unaware: list[str]
+
+    def __repr__(self) -> str:
+        return f"UserChanged(user={self.user}, unaware={self.unaware}, ...)"

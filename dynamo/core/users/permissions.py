@@ -1,9 +1,12 @@
 """What a user may be granted, and on what. The names are Riak's where it has one."""
 
 import enum
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
+
+from dynamo.errors import BadRequest
 
 
 class Permission(enum.StrEnum):
@@ -55,6 +58,19 @@ class Grant(msgspec.Struct, frozen=True, order=True, forbid_unknown_fields=True)
     def scope(self) -> Scope:
         """What it is granted on."""
         return self.bucket_type.encode(), self.bucket.encode()
+
+
+def grants_of(permissions: Iterable[str], bucket_type: str = "", bucket: str = "") -> list[Grant]:
+    """A grant for each name of a permission.
+
+    Raises:
+        BadRequest: a name is unknown.
+    """
+    names = [permissions] if isinstance(permissions, str) else list(permissions)
+    for name in names:
+        if name not in list(Permission):
+            raise BadRequest(f"{name!r:.80} is no permission; there are {', '.join(Permission)}")
+    return [Grant(Permission(name), bucket_type, bucket) for name in names]
 
 
 def scope_in_words(scope: Scope) -> str:

@@ -20,7 +20,7 @@ from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.heads import UnknownMethod, Unreadable
 from dynamo.http.server.reader import RequestReader
-from dynamo.http.server.sender import Sender
+from dynamo.http.server.sender import TLS_PIECE_BYTES, Sender
 from dynamo.http.server.shedding import Shedding
 
 log = logging.getLogger(__name__)
@@ -188,10 +188,13 @@ class Connection(asyncio.Protocol):
             self._admitted = on_sent = None
             try:
                 reply, on_sent = await self._dispatcher.answer(request)
-                if isinstance(reply, Reply):
-                    sender.send(request.method, reply, self._open_answer(request, reply.close))
-                else:
+                if not isinstance(reply, Reply):
                     await self._send_stream(request, reply)
+                elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
+                    lines = self._open_answer(request, reply.close)
+                    await sender.send_in_pieces(request.method, reply, lines)
+                else:
+                    sender.send(request.method, reply, self._open_answer(request, reply.close))
                 del reply  # a connection that waits holds neither answer nor request
                 if sender.resumed is not None:
                     await sender.drain()

@@ -14,6 +14,9 @@ SEND_S_MAX = 60.0
 
 _COPIED_BYTES_MAX: Final = 64 * 1024  # up to here one write is cheaper than two
 
+TLS_PIECE_BYTES: Final = 64 * 1024
+"""TLS takes any write at once, and keeps a buffer of that size for as long as its connection."""
+
 _BODILESS: Final = frozenset({204, 304})
 
 
@@ -40,12 +43,12 @@ class Sender:
             self.resumed.set()
             self.resumed = None
 
-    async def drain(self) -> None:
+    async def drain(self, timeout_s: float | None = None) -> None:
         """Wait until the client has caught up, and disconnect it if that takes too long."""
         if self.resumed is None:
             return
         try:
-            async with asyncio.timeout(SEND_S_MAX):
+            async with asyncio.timeout(SEND_S_MAX if timeout_s is None else timeout_s):
                 await self.resumed.wait()
         except TimeoutError:
             peer = self._transport.get_extra_info("peername")
@@ -64,6 +67,17 @@ class Sender:
             self._write(body)
         elif not self._transport.is_closing():
             self._transport.write(head + body)
+
+    async def send_in_pieces(self, method: str, reply: Reply, lines: str) -> None:
+        """Like `send` and `drain`, for a large answer over TLS."""
+        head, body = encoded(method, reply, lines)
+        self._transport.set_write_buffer_limits(high=TLS_PIECE_BYTES)
+        self._write(head)
+        deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
+        for start in range(0, len(body), TLS_PIECE_BYTES):
+            self._write(body[start : start + TLS_PIECE_BYTES])
+            await self.drain(deadline_s - asyncio.get_running_loop().time())
+            await asyncio.sleep(0)  # TLS does not show at once that its socket has failed
 
     async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
         """Send an answer of unknown length. If it is not `chunked`, the connection must end."""

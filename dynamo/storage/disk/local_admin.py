@@ -3,11 +3,11 @@
 Whoever can read it can read the data too. It counts only on this node and from this machine.
 """
 
-import os
 from pathlib import Path
 from typing import Final
 
 from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.credentials import write_login
 
 LOCAL_ADMIN_FILE: Final = LOCAL_ADMIN
 
@@ -20,5 +20,4 @@ def write_local_admin(directory: Path, password: str) -> None:
     """
     path = directory / LOCAL_ADMIN_FILE
     path.unlink(missing_ok=True)  # an existing file would keep its mode
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        file.write(f"{LOCAL_ADMIN}:{password}\n")
+    write_login(path, LOCAL_ADMIN, password)

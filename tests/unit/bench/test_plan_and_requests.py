@@ -46,7 +46,7 @@ def test_a_node_is_read_from_its_url() -> None:
 
 @pytest.mark.parametrize(
     "url",
-    ["", "127.0.0.1:8098", "https://a:1", "http://a", "http://a:0", "http://a:1/x", "http://[a"],
+    ["", "127.0.0.1:8098", "ftp://a:1", "http://a", "http://a:0", "http://a:1/x", "http://[a"],
 )
 def test_a_malformed_node_url_is_refused(url: str) -> None:
     with pytest.raises(ValueError):

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 from aiohttp import web
 
+from dynamo import credentials
 from dynamo.client.client import Client
 from dynamo.client.network import failover, routing
 from dynamo.core.cluster.ring import Ring
@@ -98,6 +99,14 @@ async def test_all_members_are_used_if_that_is_wanted_and_may_fail(cluster):
             assert (await client.bucket("b").get(key)).value is None
 
 
+async def test_a_login_goes_to_no_member_that_would_get_it_in_clear(cluster, monkeypatch):
+    monkeypatch.setattr(credentials, "is_here", lambda host: host == "127.0.0.1")
+    cluster.advertised["c"] = cluster.advertised["c"].replace("127.0.0.1", "localhost")
+    async with Client(cluster.urls("a"), all_members=True, user="u", password="p") as client:
+        await cluster.until_direct(client, among="ab")
+    assert cluster.nodes["c"].requests == []
+
+
 async def test_endpoints_with_other_addresses_than_advertised_are_asked_who_they_are(cluster):
     cluster.advertised = {name: f"[{name}" for name in "abc"}
     async with Client(cluster.urls()) as client:
@@ -145,6 +154,6 @@ async def test_a_primary_that_answers_pings_and_fails_writes_fails_only_one(clus
         await cluster.until_direct(client, among="bc")
 
 
-def test_members_are_not_asked_in_plain_text_by_a_client_that_was_given_https():
+def test_all_members_cannot_be_used_without_routing():
     with pytest.raises(ConfigError):
-        Client(["https://127.0.0.1:14000"], all_members=True)
+        Client(["http://127.0.0.1:14000"], all_members=True, direct=False)

@@ -1,0 +1,103 @@
+"""Manages the users of a cluster. Needs a login with `dynamo.admin`, even if logins are off."""
+
+from collections.abc import Iterable
+from typing import TypeVar
+from urllib.parse import quote
+
+import msgspec
+
+from dynamo.client.answers import expect, require_route
+from dynamo.client.bucket_requests import Shared
+from dynamo.client.errors import BadAnswer
+from dynamo.client.requests import Request
+from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
+from dynamo.core.users.permissions import grants_of
+from dynamo.errors import BadRequest
+
+_T = TypeVar("_T")
+
+
+class Users:
+    """The users of a cluster; this is `Client.users`.
+
+    A change returns the user, a generated `password`, and the nodes that are `unaware` of it. All
+    methods raise `Refused` if there is no such user (`status` is 404), or the change is invalid.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
+
+    async def all(self) -> list[UserInfo]:
+        """All users, by name."""
+        return (await self._ask(Request(method="GET", path="/admin/users"), UserList)).users
+
+    async def get(self, name: str) -> UserInfo:
+        """The grants and the limit of a user."""
+        return await self._ask(Request(method="GET", path=_path(name)), UserInfo)
+
+    async def add(
+        self, name: str, *, password: str | None = None, permissions: Iterable[str] = ()
+    ) -> UserChanged:
+        """Create a user with `permissions` on everything. Without a password, one is generated."""
+        change = UserChange(password=password, grant=grants_of(permissions))
+        return await self._change(name, change, "PUT")
+
+    async def set_password(
+        self, name: str, password: str | None = None, *, keep_old: bool = False
+    ) -> UserChanged:
+        """Set or generate a password. With `keep_old`, both work until `drop_old_password`."""
+        change = UserChange(
+            password=password, generate_password=password is None, keep_old_password=keep_old
+        )
+        return await self._change(name, change)
+
+    async def drop_old_password(self, name: str) -> UserChanged:
+        """End the password that `set_password` kept."""
+        return await self._change(name, UserChange(drop_old_password=True))
+
+    async def limit(self, name: str, requests_per_s: int) -> UserChanged:
+        """Limit the user's requests a second at each node; 0 for no limit."""
+        return await self._change(name, UserChange(requests_per_s=requests_per_s))
+
+    async def grant(
+        self, name: str, permissions: Iterable[str], bucket_type: str = "", bucket: str = ""
+    ) -> UserChanged:
+        """Grant permissions such as `riak_kv.get` on everything, a bucket type, or one bucket."""
+        grants = grants_of(permissions, bucket_type, bucket)
+        return await self._change(name, UserChange(grant=grants))
+
+    async def revoke(
+        self, name: str, permissions: Iterable[str], bucket_type: str = "", bucket: str = ""
+    ) -> UserChanged:
+        """Take permissions away, exactly as they were granted."""
+        grants = grants_of(permissions, bucket_type, bucket)
+        return await self._change(name, UserChange(revoke=grants))
+
+    async def remove(self, name: str) -> UserChanged:
+        """Remove a user with its passwords and grants."""
+        return await self._ask(Request(method="DELETE", path=_path(name)), UserChanged)
+
+    async def _change(self, name: str, change: UserChange, method: str = "POST") -> UserChanged:
+        try:
+            body = msgspec.json.encode(change)
+        except (UnicodeError, TypeError, OverflowError):
+            raise BadRequest(
+                "passwords and names must be valid text, and a limit a number"
+            ) from None
+        headers = {"Content-Type": "application/json"}
+        request = Request(method=method, path=_path(name), headers=headers, body=body)
+        return await self._ask(request, UserChanged)
+
+    async def _ask(self, request: Request, kind: type[_T]) -> _T:
+        answer = require_route(await self._shared.exchange(request), "users")
+        expect(answer, 200, read=request.is_read)
+        try:
+            return msgspec.json.decode(answer.body, type=kind)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise BadAnswer(f"malformed answer: {error}", definite=request.is_read) from error
+
+
+def _path(name: str) -> str:
+    if name in ("", ".", ".."):
+        raise BadRequest(f"not the name of a user: {name!r}")
+    return f"/admin/users/{quote(name, safe='', errors='replace')}"

@@ -1,0 +1,81 @@
+"""What `dynamo up` prints once the nodes serve: where they are, and commands to try."""
+
+import shlex
+
+from rich.console import Console
+
+from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
+from dynamo.local.cluster_directory import ADMIN_LOGIN, CERTS
+from dynamo.local.locks import ADMIN
+from dynamo.tls.names import CA_FILE
+
+
+def print_first_steps(cluster: LocalCluster, console: Console) -> None:
+    """Print the addresses of the nodes, and how to connect."""
+    for node in cluster.nodes.values():
+        console.print(
+            f"{node.node_id}: HTTP on {node.url}, peers on {node.config.rpc_address},"
+            f" process {node.pid}, log {node.log_path}"
+        )
+    if cluster.is_secure:
+        _print_login(cluster, console)
+    else:
+        _print_requests(cluster, console)
+    _print_redis_ports(cluster, console)
+    if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
+        console.print(
+            f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
+            " unless the settings name one; raise it in the properties of a bucket or type."
+        )
+    console.print("\nCtrl-C stops all nodes.")
+
+
+def _print_redis_ports(cluster: LocalCluster, console: Console) -> None:
+    configs = [node.config for node in cluster.nodes.values()]
+    if ports := [str(config.redis_port) for config in configs if config.redis_port]:
+        cli = "redis-cli"
+        if cluster.is_secure:
+            cli = (
+                'REDISCLI_AUTH=$(cut -d: -f2 "$DYNAMO_LOGIN_FILE")'
+                f' redis-cli --tls --cacert "$DYNAMO_CA_FILE" --user {ADMIN}'
+            )
+        console.print(
+            f"Redis clients connect to port {', '.join(ports)}: {cli} -p {ports[0]} set k hello"
+        )
+    for config in configs:
+        if not config.redis_port:
+            port = config.http_port + REDIS_PORT_OFFSET
+            console.print(f"{config.node_id} serves no Redis clients: port {port} is not available")
+
+
+def _print_requests(cluster: LocalCluster, console: Console) -> None:
+    first, last = cluster.urls[0], cluster.urls[-1]
+    through = " through one node and a read through another" if first != last else " and a read"
+    console.print(f"\nTry, in another terminal, a write{through}:")
+    console.print(
+        "  curl -X PUT -H 'Content-Type: text/plain' -d hello " + f"{first}/buckets/b/keys/k"
+    )
+    console.print(f"  curl {last}/buckets/b/keys/k")
+    console.print(f"  dynamo status --node {first}")
+    console.print(f"\nThe console is at {first}/console")
+
+
+def _print_login(cluster: LocalCluster, console: Console) -> None:
+    """Commands that read the password from its file, so that it is in no process list."""
+    directory = cluster.data_dir.absolute()
+    login, ca = (shlex.quote(str(directory / name)) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
+    console.print(
+        f"\nThe cluster needs a login. The user {ADMIN} may do everything, and its password is in"
+        f" {login}. In another terminal:"
+    )
+    console.print(f"  export DYNAMO_NODES={cluster.urls[0]}")
+    console.print(f"  export DYNAMO_LOGIN_FILE={login}")
+    console.print(f"  export DYNAMO_CA_FILE={ca}")
+    console.print("  dynamo put b k hello")
+    console.print(
+        """  sed 's/^/user=/' "$DYNAMO_LOGIN_FILE" | curl -K - --cacert "$DYNAMO_CA_FILE" """
+        f"{cluster.urls[-1]}/buckets/b/keys/k"
+    )
+    console.print("  dynamo user add shop")
+    first = next(iter(cluster.nodes.values()))
+    console.print(f"\nThe console is at {first.url}/console; from this machine also with http://")

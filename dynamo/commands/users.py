@@ -1,0 +1,260 @@
+"""`dynamo user`, `grant` and `revoke`: who may log in, and do what."""
+
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import groupby
+from pathlib import Path
+
+import click
+import msgspec
+
+from dynamo.bench.options import asks_nodes, credentials
+from dynamo.client.errors import Denied
+from dynamo.client.sync_client import SyncClient, SyncUsers
+from dynamo.commands.key_options import as_json, examples
+from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
+from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
+from dynamo.core.users.permissions import Permission
+from dynamo.credentials import write_login
+from dynamo.terminal import plain_console
+
+_choose = click.option(
+    "--choose",
+    is_flag=True,
+    help="Ask for the password, or read it from standard input. By default it is generated.",
+)
+_save = click.option(
+    "--save",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write a new login file instead of printing the password.",
+)
+_PERMISSIONS = "\n\n\b\nPermissions:\n  " + "\n  ".join(Permission)
+
+
+@click.group()
+def user() -> None:
+    """Add, change and remove users.
+
+    This needs the login of an administrator, even while logins are off. On the machine of a node,
+    --config with its settings file is enough. If a node has not heard of a change, the command
+    names it and exits with status 5; the node learns of the change when it is reached again.
+    """
+
+
+@user.command(
+    epilog=examples(
+        "dynamo user add alice --admin --config node.toml", "dynamo user add shop --save shop.login"
+    )
+)
+@asks_nodes
+@click.option("--admin", is_flag=True, help="Grant all permissions on everything.")
+@_choose
+@_save
+@click.argument("name")
+def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str) -> None:
+    """Add a user, and print its password once. It may do nothing before `dynamo grant`."""
+    chosen = _prepare_password(choose, save)
+    with _users(urls) as users:
+        changed = users.add(name, password=chosen, permissions=Permission if admin else ())
+    _hand_over(name, changed, chosen, save)
+    _finish(f"{name} is added", changed)
+
+
+@user.command(
+    epilog=examples(
+        "dynamo user password alice --choose",
+        "dynamo user password shop --keep-old --save new.login",
+        "dynamo user password shop --drop-old",
+    )
+)
+@asks_nodes
+@_choose
+@_save
+@click.option("--keep-old", is_flag=True, help="The present password stays valid too.")
+@click.option("--drop-old", is_flag=True, help="Only end the password that --keep-old kept.")
+@click.argument("name")
+def password(
+    urls: list[str], choose: bool, save: Path | None, keep_old: bool, drop_old: bool, name: str
+) -> None:
+    """Give a user a new password."""
+    if drop_old and (choose or save or keep_old):
+        raise click.UsageError("--drop-old sets no password: leave out the other options")
+    chosen = _prepare_password(choose, save)
+    with _users(urls) as users:
+        if drop_old:
+            _finish(f"{name} has one password", users.drop_old_password(name))
+            return
+        changed = users.set_password(name, chosen, keep_old=keep_old)
+    _hand_over(name, changed, chosen, save)
+    _finish(f"{name} has a new password{'; the old one still works' * keep_old}", changed)
+
+
+@user.command(epilog=examples("dynamo user limit shop 2000"))
+@asks_nodes
+@click.argument("name")
+@click.argument("requests", type=click.IntRange(0, RATE_MAX))
+def limit(urls: list[str], name: str, requests: int) -> None:
+    """Limit a user to REQUESTS a second at each node; 0 for no limit."""
+    with _users(urls) as users:
+        _finish(f"{name} has {_limit_text(requests)}", users.limit(name, requests))
+
+
+@user.command(epilog=examples("dynamo user remove shop"))
+@asks_nodes
+@click.argument("name")
+def remove(urls: list[str], name: str) -> None:
+    """Remove a user with its passwords and grants."""
+    with _users(urls) as users:
+        _finish(f"{name} is removed", users.remove(name))
+
+
+@user.command("list", epilog=examples("dynamo user list"))
+@asks_nodes
+@as_json
+def list_users(urls: list[str], as_json: bool) -> None:
+    """List all users."""
+    with _users(urls) as users:
+        found = users.all()
+    if as_json:
+        print_json({"users": msgspec.to_builtins(found)})
+        return
+    table = table_of("user", "grants", "requests/s")
+    for one in found:
+        table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
+    plain_console().print(table if found else "there are no users; `dynamo user add` adds one")
+
+
+@user.command(epilog=examples("dynamo user show shop"))
+@asks_nodes
+@as_json
+@click.argument("name")
+def show(urls: list[str], as_json: bool, name: str) -> None:
+    """Show the grants and the limit of a user."""
+    with _users(urls) as users:
+        found = users.get(name)
+    if as_json:
+        print_json(msgspec.to_builtins(found))
+    else:
+        click.echo(_described(found))
+
+
+@click.command(
+    epilog=examples(
+        "dynamo grant riak_kv.get,riak_kv.put on default carts to shop",
+        "dynamo grant riak_kv.get on sessions to shop",
+        "dynamo grant dynamo.observe on any to prometheus",
+    )
+    + _PERMISSIONS
+)
+@asks_nodes
+@click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] to USER")
+def grant(urls: list[str], words: Sequence[str]) -> None:
+    """Grant permissions on everything, on a bucket type, or on one bucket."""
+    name, permissions, scope = _parsed(words, "to")
+    with _users(urls) as users:
+        changed = users.grant(name, permissions, *scope)
+    _finish(_described(changed.user), changed)
+
+
+@click.command(epilog=examples("dynamo revoke riak_kv.put on default carts from shop"))
+@asks_nodes
+@click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] from USER")
+def revoke(urls: list[str], words: Sequence[str]) -> None:
+    """Take permissions away, exactly as they were granted. Prints the grants that are left."""
+    name, permissions, scope = _parsed(words, "from")
+    with _users(urls) as users:
+        changed = users.revoke(name, permissions, *scope)
+    _finish(_described(changed.user), changed)
+
+
+def _parsed(words: Sequence[str], preposition: str) -> tuple[str, list[str], list[str]]:
+    """The user, the permissions, and the bucket type and bucket in Riak's sentence."""
+    match words:
+        # An empty name, as from an unset variable of a shell, would widen the grant.
+        case [permissions, "on", *scope, word, name] if (
+            word == preposition and len(scope) in (1, 2) and all(scope)
+        ):
+            return name, permissions.split(","), [] if scope == ["any"] else scope
+    raise click.UsageError(
+        f"write it like this: riak_kv.get,riak_kv.put on default carts {preposition} shop"
+    )
+
+
+@contextmanager
+def _users(urls: Sequence[str]) -> Iterator[SyncUsers]:
+    try:
+        with SyncClient(urls, **credentials()) as client:
+            yield client.users
+    except Denied as error:
+        error.add_note("On the machine of a node, --config with its settings file needs no login.")
+        raise
+
+
+def _prepare_password(choose: bool, save: Path | None) -> str | None:
+    """Check what could fail after the change. Returns the chosen password, if there is one."""
+    if save is not None:
+        try:
+            save.touch(0o600, exist_ok=False)
+            save.unlink()
+        except OSError as error:
+            raise click.ClickException(f"cannot create {save}: {error.strerror}") from error
+    if not choose:
+        return None
+    if sys.stdin.isatty():
+        chosen: str = click.prompt(
+            "New password", hide_input=True, confirmation_prompt=True, err=True
+        )
+    else:
+        chosen = sys.stdin.readline(CHOSEN_CHARS_MAX + 2).rstrip("\r\n")
+    if not CHOSEN_CHARS_MIN <= len(chosen) <= CHOSEN_CHARS_MAX:
+        raise click.UsageError(
+            f"a password has {CHOSEN_CHARS_MIN} to {CHOSEN_CHARS_MAX} characters"
+        )
+    return chosen
+
+
+def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path | None) -> None:
+    """Save the password, or print it if it was generated; nothing else goes to standard output."""
+    if save is not None:
+        try:
+            write_login(save, name, chosen or changed.password or "")
+        except OSError as error:
+            raise click.ClickException(
+                f"the password of {name} is set, but {save} cannot be written: {error.strerror};"
+                " set another with `dynamo user password`"
+            ) from error
+        click.echo(f"the login is in {save}", err=True)
+    elif changed.password:
+        click.echo("the password, which cannot be shown again:", err=True)
+        click.echo(changed.password)
+
+
+def _finish(done: str, changed: UserChanged) -> None:
+    click.echo(done, err=True)
+    if changed.unaware:
+        click.echo(
+            f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"
+            " there until the other nodes get through",
+            err=True,
+        )
+        raise SystemExit(Exit.UNSETTLED)
+
+
+def _described(info: UserInfo | None) -> str:
+    if info is None:
+        return "the user was removed meanwhile"
+    old = ", and its old password still works" * info.has_old_password
+    lines = [f"{info.name} has {_limit_text(info.requests_per_s)}{old}. Its grants:"]
+    for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
+        grants = list(group)
+        on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
+        lines.append(f"  {','.join(one.permission for one in grants)} on {printable(on)}")
+    return "\n".join(lines) + " none" * (not info.grants)
+
+
+def _limit_text(requests_per_s: int) -> str:
+    return f"a limit of {requests_per_s} requests/s at each node" if requests_per_s else "no limit"

@@ -1,0 +1,162 @@
+"""How a client logs in and whom it trusts: one rule for the Python clients and all commands.
+
+A login comes from the first of these that is given:
+
+1. the arguments `user` and `password`, or `login_file`;
+2. the variables DYNAMO_USER and DYNAMO_PASSWORD, or DYNAMO_LOGIN_FILE.
+
+A login file has one line, `user:password`, and only its owner may read it.
+"""
+
+import base64
+import ipaddress
+import os
+import socket
+import ssl
+import stat
+from dataclasses import dataclass, field
+from typing import Final, TypedDict
+from urllib.parse import urlsplit
+
+from dynamo.errors import ConfigError
+
+USER_VARIABLE: Final = "DYNAMO_USER"
+PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
+LOGIN_FILE_VARIABLE: Final = "DYNAMO_LOGIN_FILE"
+CA_FILE_VARIABLE: Final = "DYNAMO_CA_FILE"
+
+_LOGIN_CHARS_MAX: Final = 4096
+
+File = str | os.PathLike[str]
+
+
+class CredentialOptions(TypedDict, total=False):
+    """Arguments of `Client` and of `find_credentials`."""
+
+    user: str
+    password: str
+    login_file: File
+    ca_file: File
+
+
+NO_LOGIN: Final[CredentialOptions] = {"user": ""}
+"""Whatever the environment says."""
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """A login, and the authority of the nodes' certificates.
+
+    Attributes:
+        headers: those that log in; empty without a login.
+        tls: trusts the CA file alone; None for the authorities of the system.
+    """
+
+    headers: dict[str, str] = field(default_factory=dict, repr=False)
+    tls: ssl.SSLContext | None = None
+
+    def may_go_to(self, url: str) -> bool:
+        """Whether a request to this URL keeps the password off the network."""
+        parts = urlsplit(url)
+        return not self.headers or parts.scheme == "https" or is_here(parts.hostname or "")
+
+    def require_safe(self, url: str) -> None:
+        """Raise `ConfigError` unless `may_go_to`."""
+        if not self.may_go_to(url):
+            raise ConfigError(
+                f"a password is not sent in clear to another machine: use https:// for {url}"
+            )
+
+
+def find_credentials(
+    user: str | None = None,
+    password: str | None = None,
+    login_file: File | None = None,
+    ca_file: File | None = None,
+) -> Credentials:
+    """The credentials from these arguments, or else from the environment. `user=""` is no login.
+
+    Raises:
+        ConfigError: they are incomplete or contradict each other, or a file cannot be used.
+    """
+    variable = os.environ.get
+    if user is None and password is None and login_file is None:
+        user, login_file = variable(USER_VARIABLE), variable(LOGIN_FILE_VARIABLE) or None
+        password = None if login_file else variable(PASSWORD_VARIABLE)
+    if login_file is not None:
+        if user or password:
+            raise ConfigError(
+                f"give either a login file ({LOGIN_FILE_VARIABLE}) or a user ({USER_VARIABLE})"
+            )
+        user, password = read_login(login_file)
+    elif user and password is None:
+        password = variable(PASSWORD_VARIABLE)
+    ca_file = ca_file or variable(CA_FILE_VARIABLE)
+    return Credentials(_headers(user, password), _trusting(ca_file) if ca_file else None)
+
+
+def _headers(user: str | None, password: str | None) -> dict[str, str]:
+    if not (user or password):
+        return {}
+    if not (isinstance(user, str) and isinstance(password, str) and user and password):
+        raise ConfigError(
+            f"a login needs both a user ({USER_VARIABLE}) and a password ({PASSWORD_VARIABLE})"
+        )
+    if ":" in user:
+        raise ConfigError("a user's name has no colon: give the password separately")
+    login = f"{user}:{password}".encode("utf-8", "replace")
+    return {"Authorization": f"Basic {base64.b64encode(login).decode()}"}
+
+
+def read_login(path: File) -> tuple[str, str]:
+    """The user and the password in a login file.
+
+    Raises:
+        ConfigError: it cannot be read, others may read it, or it has something else.
+    """
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            mode = os.fstat(file.fileno()).st_mode
+            line = file.readline(_LOGIN_CHARS_MAX)
+    except OSError as error:
+        raise ConfigError(f"cannot read the login file {path}: {error.strerror}") from error
+    if os.name == "posix" and stat.S_ISREG(mode) and mode & 0o077:
+        raise ConfigError(f"others have access to the login file: run `chmod 600 {path}`")
+    user, _, password = line.removesuffix("\n").partition(":")
+    if not (user and password):
+        raise ConfigError(f"the login file {path} must have one line, user:password")
+    return user, password
+
+
+def write_login(path: File, user: str, password: str) -> None:
+    """Write a login file that does not exist yet.
+
+    Raises:
+        OSError: it exists, or cannot be written.
+    """
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        file.write(f"{user}:{password}\n")
+
+
+def _trusting(ca_file: File) -> ssl.SSLContext:
+    try:
+        return ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        why = "it has no certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        raise ConfigError(
+            f"cannot use the CA file {ca_file}: {why}; give the ca.pem of `dynamo cert create`"
+        ) from error
+
+
+def is_here(host: str) -> bool:
+    """Whether a host is `localhost` or an IP address of this machine. Other names may change."""
+    try:
+        address = ipaddress.ip_address(host)
+        if address.is_loopback:
+            return True
+        family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, 1))  # sends nothing: it only looks up the route
+            return bool(probe.getsockname()[0] == probe.getpeername()[0])
+    except (ValueError, OSError):
+        return host == "localhost"

@@ -1,0 +1,41 @@
+"""How a program on the machine of a node logs in as its `local-admin`."""
+
+import socket
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dynamo.config import NodeConfig
+from dynamo.core.ids import Address
+from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.errors import ConfigError
+from dynamo.settings import load
+
+_LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+
+
+def local_address(config: NodeConfig) -> Address:
+    """Where a node serves HTTP to its own machine."""
+    return config.http_address._replace(host=_LOOPBACK.get(config.http_host, config.http_host))
+
+
+def local_url(config: NodeConfig) -> str:
+    """The URL for `local-admin`: by IP address, which shows a client that it is this machine."""
+    address = local_address(config)
+    with suppress(OSError):  # the client says that the name is unknown
+        address = address._replace(host=str(socket.getaddrinfo(*address)[0][4][0]))
+    return f"http://{address}"
+
+
+def local_admin_of(settings_path: Path) -> tuple[str, Path]:
+    """The URL and the login file for the node with these settings.
+
+    Raises:
+        ConfigError: the settings are wrong, or the node has never run here.
+    """
+    config = load(settings_path).node
+    login_file = config.data_dir / LOCAL_ADMIN
+    with suppress(PermissionError):  # reading it says so
+        if not login_file.exists():
+            raise ConfigError(f"there is no {login_file}: start {config.node_id} on this machine")
+    return local_url(config), login_file

@@ -1,0 +1,84 @@
+"""Where a login comes from, where it may go, and what a refusal tells."""
+
+import base64
+
+import pytest
+
+from dynamo import Client, Denied, RateLimited, SyncClient
+from dynamo.credentials import find_credentials, write_login
+from dynamo.errors import ConfigError
+from tests.unit.client.scripted import node, says
+
+SECRET = "se:cr et"
+
+
+@pytest.fixture(autouse=True)
+def _files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_login("good", "file", SECRET)
+    write_login("shared", "file", SECRET)
+    (tmp_path / "shared").chmod(0o640)
+    write_login("nameless", "", SECRET)
+
+
+@pytest.mark.parametrize(
+    ("variables", "arguments", "user"),
+    [
+        ({}, {}, None),
+        ({"USER": "env", "PASSWORD": SECRET}, {}, "env"),
+        ({"USER": "env", "PASSWORD": SECRET}, {"user": ""}, None),
+        ({"USER": "env", "PASSWORD": SECRET}, {"user": "given"}, "given"),
+        ({"USER": "env", "PASSWORD": "other"}, {"login_file": "good"}, "file"),
+        ({"LOGIN_FILE": "good"}, {}, "file"),
+        ({"LOGIN_FILE": "good"}, {"user": "given", "password": SECRET}, "given"),
+    ],
+)
+def test_arguments_come_before_the_environment(monkeypatch, variables, arguments, user):
+    for name, text in variables.items():
+        monkeypatch.setenv(f"DYNAMO_{name}", text)
+    found = find_credentials(**arguments)
+    sent = base64.b64encode(f"{user}:{SECRET}".encode()).decode()
+    assert found.headers == ({"Authorization": f"Basic {sent}"} if user else {})
+    assert sent not in repr(found)
+
+
+@pytest.mark.parametrize("kind", [Client, SyncClient])
+@pytest.mark.parametrize(
+    ("url", "arguments", "remedy"),
+    [
+        ("http://db.invalid:1", {"login_file": "good"}, "https://"),
+        (f"https://u:{SECRET}@db.invalid:1", {}, "not in the URL"),
+        ("https://db.invalid:1", {"login_file": "shared"}, "chmod 600"),
+        ("https://db.invalid:1", {"login_file": "nameless"}, "user:password"),
+        ("https://db.invalid:1", {"login_file": "missing"}, "cannot read"),
+        ("https://db.invalid:1", {"login_file": "good", "user": "u"}, "either"),
+        ("https://db.invalid:1", {"user": "u"}, "DYNAMO_PASSWORD"),
+        ("https://db.invalid:1", {"password": SECRET}, "DYNAMO_USER"),
+        ("https://db.invalid:1", {"user": f"u:{SECRET}", "password": "p"}, "colon"),
+        ("https://db.invalid:1", {"ca_file": "good"}, "ca.pem"),
+    ],
+)
+def test_a_mistake_is_named_before_anything_is_sent(kind, url, arguments, remedy):
+    with pytest.raises(ConfigError, match=remedy) as raised:
+        kind([url], **arguments)
+    assert SECRET not in repr(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("status", "kind", "remedy"),
+    [
+        (401, Denied, "DYNAMO_LOGIN_FILE"),
+        (403, Denied, "dynamo grant"),
+        (426, Denied, "https://"),
+        (429, RateLimited, "in 7 s"),
+    ],
+)
+async def test_a_refusal_is_final_and_definite(status, kind, remedy):
+    refusal = says(status, b"no", Retry_After="7")
+    async with node(refusal) as one, node(refusal) as other:
+        async with Client([one.url, other.url], login_file="good") as client:
+            with pytest.raises(kind, match=remedy) as raised:
+                await client.bucket("b").put("k", b"v")
+        assert len(one.requests + other.requests) == 1
+    assert (raised.value.status, raised.value.definite) == (status, True)
+    assert status != 429 or raised.value.retry_after_s == 7

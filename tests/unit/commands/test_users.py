@@ -1,0 +1,117 @@
+"""The commands for users, and the credentials of all commands, against a node with TLS."""
+
+import asyncio
+import json
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.credentials import read_login, write_login
+from dynamo.node.membership.users import UserPublisher
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+from tests.unit.tls.certs import issued, loaded
+
+
+@pytest.fixture
+async def run(tmp_path, monkeypatch):
+    """Runs a command line that must end with `status`, and returns its result."""
+    monkeypatch.chdir(tmp_path)
+    certificates = loaded(issued(tmp_path / "certs", "n1"))
+    write_login("local-admin", "local-admin", "of this start")
+    async with (
+        running(logins="required") as node,
+        serving(node, "of this start", certificates) as server,
+    ):
+        settings = f'[node]\nnode_id = "n1"\ndata_dir = "."\nhttp_port = {server.port}\n'
+        (tmp_path / "node.toml").write_text(settings)
+        usual = {"NODES": f"https://localhost:{server.port}", "CA_FILE": "certs/ca.pem"}
+
+        async def run(line, status=0, typed=None, **variables):
+            env = {f"DYNAMO_{name}": text for name, text in (usual | variables).items()}
+            result = await asyncio.to_thread(CliRunner(env=env).invoke, main, line, typed)
+            assert result.exit_code == status, result.output
+            assert not isinstance(result.exception, Exception), result.exception
+            return result
+
+        yield run
+
+
+async def test_a_user_may_do_what_is_granted_until_it_is_revoked_or_removed(run):
+    await run("user add shop --save shop --config node.toml")
+    put = "put carts k v -w 1 --login-file shop"
+    assert "dynamo grant" in (await run(put, 1)).stderr
+    await run("grant riak_kv.get,riak_kv.put on default carts to shop --config node.toml")
+    await run(put)
+    assert (await run("get carts k -r 1", LOGIN_FILE="shop")).stdout == "v"
+    await run("revoke riak_kv.put on default carts from shop --config node.toml")
+    await run(put, 1)
+    await run("user limit shop 9 --config node.toml")
+    shown = json.loads((await run("user show shop --json --config node.toml")).stdout)
+    assert (len(shown["grants"]), shown["requests_per_s"]) == (1, 9)
+    assert "shop" in (await run("user list --config node.toml")).stdout
+    await run("user remove shop --config node.toml")
+    assert "401" in (await run("get carts k --login-file shop", 1)).stderr
+
+
+async def test_a_password_is_changed_without_a_gap(run):
+    old = (await run("user add ann --admin --config node.toml")).stdout.strip()
+    changed = await run("user password ann --keep-old --save new --user ann", PASSWORD=old)
+    assert read_login("new")[1] not in changed.output
+    await run("user list", USER="ann", PASSWORD=old)
+    await run("user password ann --drop-old --login-file new")
+    await run("user list", 1, USER="ann", PASSWORD=old)
+
+
+async def test_nodes_that_have_not_heard_are_named(run, monkeypatch):
+    async def publish(self, fact):
+        return ["n7"]
+
+    monkeypatch.setattr(UserPublisher, "publish", publish)
+    result = await run("user add shop --config node.toml", 5)
+    assert "n7" in result.stderr
+    assert result.stdout.startswith("dyn_")
+
+
+async def test_mistakes_change_nothing_and_name_the_remedy(run):
+    for line, status, remedy in [
+        ("user add shop --save node.toml", 1, "exists"),
+        ("user add shop --choose", 2, "8 to 256"),
+        ("user add shop --node localhost:1", 2, "leave out --node"),
+        ("user add shop --login-file local-admin", 2, "only one"),
+        ("user show shop", 1, "no user"),
+        ("grant get on any to shop", 1, "riak_kv.get"),
+        ("grant riak_kv.get on default '' to shop", 2, "like this"),
+        ("revoke riak_kv.get on any to shop", 2, "from shop"),
+    ]:
+        assert remedy in (await run(f"{line} --config node.toml", status, "short\n")).stderr
+    assert "--config" in (await run("user add shop", 1)).stderr
+    assert "ca.pem" in (await run("user list", 1, CA_FILE="")).stderr
+    assert "no users" in (await run("user list --config node.toml")).stdout
+
+
+@pytest.mark.slow
+async def test_every_command_that_asks_a_node_sends_the_login(run):
+    bench = "bench --keys 2 --connections 1 --warmup-s 0 --duration-s 0.3 --n 1 --json out"
+    for line in (
+        *("status", "hints", "tombstones", "divergence", "cluster status", "cluster upgrade --yes"),
+        *("bucket-type list", "bucket show b", "buckets", "keys b", "locate b k", bench),
+    ):
+        await run(f"{line} --login-file local-admin")
+    with open("out") as report:  # noqa: ASYNC230
+        assert "credentials" not in json.load(report)["plan"]
+
+
+def test_all_commands_with_nodes_have_the_same_options_and_none_takes_a_password():
+    ctx, commands, asking = click.Context(main), [main], 0
+    for command in commands:
+        if isinstance(command, click.Group):
+            commands += [command.get_command(ctx, name) for name in command.list_commands(ctx)]
+        flags = {flag for param in command.params for flag in param.opts}
+        assert "--password" not in flags
+        if "--node" in flags:
+            assert flags >= {"--user", "--login-file", "--ca-file", "--config"}, command
+            asking += 1
+    assert asking > 30
