@@ -149,6 +149,7 @@ class Assembly(ABC):
         self.gate = Gate(
             self.view,
             engine,
+            level_lock,
             self._marks,
             self.stores.refill,
             self._loop.time,

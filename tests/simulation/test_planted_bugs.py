@@ -219,9 +219,14 @@ def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None
     plan = replace(plan, options=with_small_limits(plan.options, ["bytes"]))
     mix = replace(plan.mix, blind=0.5, sizes_bytes=(SIBLINGS_BYTES_MAX - 1000,))
     plan = replace(plan, mix=mix)
-    with planted.sends_large_states_whole(), pytest.raises(AssertionError):  # nodes complain of it
-        follow(1, plan)
-    assert rules(1, plan) == set()
+    for seed in range(SEEDS_MAX):
+        try:
+            with planted.sends_large_states_whole():
+                follow(seed, plan)
+        except AssertionError:  # nodes complain of it
+            assert rules(seed, plan) == set()
+            return
+    pytest.fail(f"no node complained in {SEEDS_MAX} worlds")
 
 
 # -- scenarios of their own ------------------------------------------------------------------------

@@ -205,3 +205,19 @@ def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level():
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
 
     in_world(1, THREE, scenario, excused=["a task failed", "a fact was refused"])
+
+
+def test_the_only_seed_that_has_founded_anew_does_not_upgrade_its_old_cluster():
+    async def scenario(world):
+        await at_level_1(world)
+        for name in world.names:
+            world.crash(name)
+        world.wipe("n1")
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].serving, within_s=5)
+        await asyncio.gather(world.start("n2"), world.start("n3"))
+        await asyncio.sleep(3)
+        assert locks(world) == [2, 1, 1]
+        assert "empty data directory" in world.machines["n1"].gave_up
+
+    in_world(1, replace(THREE, seeds=1), scenario)

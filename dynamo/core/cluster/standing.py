@@ -12,6 +12,9 @@ The latter cannot happen between the current disks of one cluster: the later of 
 follows from the earlier, and lists both. It tells clusters apart that have no instant
 (`token_ring.py`), or the same.
 
+A node that holds nothing has no identity yet. It may join any cluster whose level it would not
+raise (`levels.py`).
+
 A replaced disk
 ===============
 A node that was listed with its disk in one epoch, and is listed with another in a later one, has
@@ -51,6 +54,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         born_ms: when its cluster was founded; None while it may still join any.
+        level: the level that its directory is prepared for.
         epoch: of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
@@ -63,6 +67,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     born_ms: int | None = None
+    level: int = 1
     epoch: int = 0
     disk: bytes = b""
     removed: Names = b""
@@ -98,8 +103,10 @@ def relation_of(mine: Standing, theirs: Standing) -> Relation:
 
 
 def _are_strangers(mine: Standing, theirs: Standing) -> bool:
-    if mine.born_ms is None or theirs.born_ms is None:
-        return False
+    if mine.born_ms is None:
+        return theirs.born_ms is not None and mine.level > theirs.level
+    if theirs.born_ms is None:
+        return theirs.level > mine.level
     return mine.born_ms != theirs.born_ms or (
         _differ(mine.disk, theirs.your_disk) and _differ(theirs.disk, mine.your_disk)
     )

@@ -34,6 +34,7 @@ from dynamo.node.membership.marks import Marks
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
 from dynamo.storage.engine import Engine, Table
+from dynamo.storage.level_lock import LevelLock
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +66,7 @@ class Gate(Part):
         self,
         view: ClusterView,
         engine: Engine,
+        level_lock: LevelLock,
         marks: Marks,
         refill: Refill,
         clock_s: Callable[[], float],
@@ -76,6 +78,7 @@ class Gate(Part):
         self.on_change: list[Callable[[], None]] = []
         self._view = view
         self._engine = engine
+        self._level_lock = level_lock
         self._marks = marks
         self._refill = refill
         self._clock_s = clock_s
@@ -129,6 +132,7 @@ class Gate(Part):
         marks = (Mark(record.start) if record else None, self._marks.seen.get(peer))
         return Standing(
             born_ms=self._born_ms(),
+            level=self._level_lock.level,
             epoch=placement.epoch if placement else 0,
             disk=self._disk() if placement and self._was_listed(placement) else b"",
             removed=names(removed),
@@ -208,7 +212,8 @@ class Gate(Part):
         me, mine = self._view.me, self.standing(peer)
         relation = relation_of(mine, theirs)
         if relation is Relation.STRANGERS:
-            return self._refuse_stranger(peer, is_answer=is_answer)
+            # A node without an identity has nothing to lose by believing a hello.
+            return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
         if is_replaced(mine, theirs) or any(map(self._marks.lineage.is_behind, theirs.your_marks)):
             refusal = f"{peer} knows {me} by newer data than {me} has"
             if is_answer:
@@ -235,9 +240,10 @@ class Gate(Part):
         """On a disk that was never listed: it may have taken writes, but nothing was collected."""
         return any(map(self._marks.lineage.is_other, theirs.your_marks[:1]))
 
-    def _refuse_stranger(self, peer: NodeId, *, is_answer: bool) -> str:
+    def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
         refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
-        if is_answer and not self._view.is_removed(peer):
+        if is_believed and not self._view.is_removed(peer):
+            self._strangers_s = {node: self._strangers_s[node] for node in self.strangers}
             self._strangers_s[peer] = self._clock_s()
         return refusal
 

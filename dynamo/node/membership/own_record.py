@@ -157,9 +157,9 @@ class OwnRecord(Part):
         self._correct()
         now_s = self._clock_s()
         placement = self._view.ring.placement
-        if placement and not placement.has_grown and (seeds := self._gate.strangers):
+        if placement and not placement.has_grown and (others := self._gate.strangers):
             self._displaced = (
-                f"{self._view.me} has founded a cluster of its own, and its seed {seeds[0]} is of"
+                f"{self._view.me} has founded a cluster of its own, and {others[0]} is of"
                 " another; to join that, start it with an empty data directory; to keep its own,"
                 " change [node] seeds"
             )

@@ -23,7 +23,8 @@ def standing(removed="", reached="", **fields):
     ("one", "other", "relation"),
     [
         (standing(), standing(), Relation.PEERS),
-        (standing(), standing(born_ms=None), Relation.PEERS),
+        (standing(level=2), standing(born_ms=None), Relation.PEERS),
+        (standing(), standing(born_ms=None, level=2), Relation.STRANGERS),
         (standing(), standing(born_ms=2, you_are_removed=True), Relation.STRANGERS),
         (
             standing(disk=b"a", your_disk=b"b"),
