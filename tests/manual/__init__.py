@@ -1,0 +1,1 @@
+"""What keeps the manual equal to the code."""

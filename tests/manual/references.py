@@ -1,0 +1,141 @@
+"""Makes the references of commands and settings: `python -m tests.manual.references`."""
+
+import dataclasses
+import inspect
+import json
+import re
+from pathlib import Path
+from typing import get_type_hints
+
+import click
+
+from dynamo.cli import main
+from dynamo.config import ClusterConfig, NodeConfig
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+_MADE = "<!-- Made from the code by `python -m tests.manual.references`. Do not edit. -->"
+
+
+def _table(*rows):
+    head, *body = (
+        "| " + " | ".join(" ".join(cell.split()).replace("|", "\\|") for cell in row) + " |"
+        for row in rows
+    )
+    return "\n".join([head, "|" + "---|" * len(rows[0]), *body])
+
+
+def _page(*parts):
+    return "\n\n".join(part for part in (_MADE, *parts) if part) + "\n"
+
+
+def _default(field):
+    if field.default_factory is not dataclasses.MISSING:
+        return f"`{json.dumps(field.default_factory())}`"
+    return "required" if field.default is dataclasses.MISSING else f"`{json.dumps(field.default)}`"
+
+
+def _settings(config):
+    attributes = inspect.getdoc(config).partition("Attributes:\n")[2]
+    meanings = dict(re.findall(r"^    (\w+): (.*(?:\n {8}.*)*)", attributes, re.M))
+    hints = get_type_hints(config, include_extras=True)
+    return _table(
+        ("setting", "default", "meaning", "allowed"),
+        *(
+            (
+                f"`{f.name}`",
+                _default(f),
+                meanings[f.name],
+                hints[f.name].__metadata__[0].description,
+            )
+            for f in dataclasses.fields(config)
+        ),
+    )
+
+
+def settings_page():
+    return _page(
+        "# Settings",
+        "A node reads these from the TOML file in `dynamo serve --config FILE`. `dynamo config`"
+        " prints such a file,\nand [Deployment](deployment.md) says which to set first.",
+        "## `[cluster]`",
+        "These must be equal on all nodes.",
+        _settings(ClusterConfig),
+        "## `[node]`",
+        "These may differ between nodes. A change takes effect at the next start.",
+        _settings(NodeConfig),
+    )
+
+
+def _commands(context):
+    """The contexts of all commands below one, each group before its commands."""
+    group = context.command
+    for name in group.list_commands(context) if isinstance(group, click.Group) else ():
+        command = group.get_command(context, name)
+        if not command.hidden:
+            below = click.Context(command, parent=context, info_name=name)
+            yield below
+            yield from _commands(below)
+
+
+def _options(context):
+    records = (
+        option.get_help_record(context)
+        for option in context.command.params
+        if isinstance(option, click.Option)
+    )
+    return [(f"`{record[0]}`", record[1]) for record in records if record]
+
+
+def _text(help_text):
+    """Help as Markdown. Paragraphs that click does not rewrap keep their lines."""
+    paragraphs = inspect.cleandoc(help_text or "").split("\n\n")
+    return "\n\n".join(
+        f"```text\n{text[2:]}\n```" if text.startswith("\b\n") else text for text in paragraphs
+    )
+
+
+def _section(context, common):
+    command = context.command
+    usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
+    options = _options(context)
+    own = [option for option in options if option not in common]
+    shared = ", ".join(
+        f"`{name.strip('`').split()[0]}`" for name, _ in options if (name, _) in common
+    )
+    return [
+        f"{'#' * min(len(context.command_path.split()), 3)} {context.command_path}",
+        f"`{usage}`",
+        _text(command.help),
+        own and _table(("option", "meaning"), *own),
+        shared and f"[Common options](#common-options): {shared}.",
+        _text(command.epilog),
+    ]
+
+
+def commands_page():
+    root = click.Context(main, info_name="dynamo")
+    contexts = list(_commands(root))
+    options = [option for context in contexts for option in _options(context)]
+    common = [option for option in dict.fromkeys(options) if options.count(option) > 5]
+    index = (
+        (f"[`{one.info_name}`](#dynamo-{one.info_name})", one.command.get_short_help_str(200))
+        for one in contexts
+        if one.parent is root
+    )
+    return _page(
+        "# Commands",
+        "`dynamo COMMAND --help` prints the same. `dynamo chaos --help` lists the commands of the"
+        " [lab](chaos.md).",
+        _table(("command", "what it does"), *index),
+        "## Common options",
+        _table(("option", "meaning"), *common),
+        *(part for context in contexts for part in _section(context, common)),
+    )
+
+
+PAGES = {"command-reference.md": commands_page, "settings.md": settings_page}
+
+if __name__ == "__main__":
+    for name, make in PAGES.items():
+        (DOCS / name).write_text(make())
