@@ -105,6 +105,8 @@ def _homes_in(source: Path) -> list[str]:
 def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compact: bool) -> None:
     for home in _homes_in(source):  # also those without data, because `dynamo up` counts them
         (copy / home).mkdir()
+    for node in _nodes_in(source):
+        _require_current(source / node)
     in_doubt = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
     made_at_ms = time.time_ns() // 1_000_000
     with ExitStack() as held:
@@ -124,6 +126,16 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     for directory, _, _ in os.walk(copy):
         sync_directory(Path(directory))
     sync_directory(copy.parent)
+
+
+def _require_current(node: Path) -> None:
+    """A backup is detached and bears today's date, so no restore would see that it is old."""
+    lineage = LineageFile(node).read()
+    if lineage is not None and lineage.shut_out:
+        raise StorageError(
+            f"{node} was refused by its cluster ({lineage.shut_out}), and a backup of it could"
+            " bring deleted keys back; to copy it anyway, run `dynamo detach` on it first"
+        )
 
 
 def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:

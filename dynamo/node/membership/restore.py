@@ -74,9 +74,9 @@ class Restore:
             self.is_accepted = False
             self.refusal = (
                 f"its backup is {behind_s:,.0f} s older than that of another node, and the most is"
-                f" {self._window_s:g} s: keys could be missing, and deleted ones return. Restore"
-                " backups that were begun together, or start this node with an empty data_dir; to"
-                f" use this backup anyway, delete its {BACKUP_FILE}"
+                f" {self._window_s:g} s: keys could be missing, and deleted ones return. Start"
+                " all nodes anew on unused backups that were begun together, or this node with an"
+                f" empty data_dir; to use this backup anyway, delete its {BACKUP_FILE}"
             )
 
     def _check_copies(self) -> None:

@@ -9,10 +9,12 @@ import pytest
 from click.testing import CliRunner, Result
 
 from dynamo.cli import main
+from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.storage.disk.backup_file import BACKUP_FILE, read_backup
 from dynamo.storage.disk.directory import DataDirectory
+from dynamo.storage.disk.lineage import LineageFile
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Put, Table
 from tests.unit.storage.engines import committed
@@ -63,6 +65,18 @@ def test_what_is_no_data_directory_is_not_copied(tmp_path: Path) -> None:
     assert (refused.exit_code, refused.output.count("\n")) == (1, 1)
     assert str(tmp_path) in refused.output
     assert not (tmp_path / "copy").exists()
+
+
+def test_a_directory_that_its_cluster_has_refused_is_copied_only_once_it_is_detached(
+    tmp_path, node
+):
+    LineageFile(node).write(Lineage(directory=bytes(8), shut_out="b knows a by newer data"))
+    refused = backup(tmp_path / "copy", "--data-dir", node)
+    assert refused.exit_code == 1
+    assert "b knows a by newer data" in refused.output
+    assert os.listdir(tmp_path / "copy") == []
+    assert CliRunner().invoke(main, ["detach", "--data-dir", str(node)]).exit_code == 0
+    assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0
 
 
 def test_nothing_is_left_of_a_copy_that_fails(
