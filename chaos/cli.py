@@ -106,6 +106,9 @@ _node_command = click.option(
     default="",
     help="Program that is a node in place of `python -m dynamo`, to try one that is broken.",
 )
+_secure = click.option(
+    "--secure", is_flag=True, help="With TLS between nodes and to clients, and with logins."
+)
 _bypass = click.option(
     "--bypass",
     "bypassed",
@@ -134,6 +137,7 @@ def list_() -> None:
 @_out
 @_node_command
 @_bypass
+@_secure
 def run(
     name: str,
     seed: int | None,
@@ -141,13 +145,14 @@ def run(
     out: Path,
     node_command: str,
     bypassed: tuple[str, ...],
+    secure: bool,
 ) -> None:
     """Run the experiment, or set of experiments, called NAME.
 
     NAME may be an experiment's number too, such as E1.
     """
     usual = SETS[name].cuts if name in SETS else ALL_CUTS
-    _perform(name, named(name), seed, cuts or usual, out, node_command, bypassed)
+    _perform(name, named(name), seed, cuts or usual, out, node_command, bypassed, secure)
 
 
 @main.command()
@@ -163,6 +168,7 @@ def run(
 @_out
 @_node_command
 @_bypass
+@_secure
 def matrix(
     seed: int | None,
     faults: tuple[str, ...],
@@ -170,9 +176,10 @@ def matrix(
     out: Path,
     node_command: str,
     bypassed: tuple[str, ...],
+    secure: bool,
 ) -> None:
     """Measure every mode under every fault, and draw the CAP map."""
-    _perform("matrix", [Matrix(faults or FAULTS)], seed, cuts, out, node_command, bypassed)
+    _perform("matrix", [Matrix(faults or FAULTS)], seed, cuts, out, node_command, bypassed, secure)
 
 
 @main.command()
@@ -188,6 +195,7 @@ def matrix(
 @_out
 @_node_command
 @_bypass
+@_secure
 def soak(
     seed: int | None,
     duration_s: float,
@@ -195,13 +203,14 @@ def soak(
     out: Path,
     node_command: str,
     bypassed: tuple[str, ...],
+    secure: bool,
 ) -> None:
     """Break whatever a seed says.
 
     It is judged at the end, from what it recorded of all rounds. For more than an hour, take
     another seed.
     """
-    _perform("soak", [Soak(duration_s)], seed, cuts, out, node_command, bypassed)
+    _perform("soak", [Soak(duration_s)], seed, cuts, out, node_command, bypassed, secure)
 
 
 @main.command()
@@ -274,6 +283,7 @@ def _perform(
     out: Path,
     node_command: str,
     bypassed: tuple[str, ...],
+    secure: bool,
 ) -> None:
     if seed is None:
         seed = random.randrange(_SEED_MAX)
@@ -283,11 +293,12 @@ def _perform(
         experiments=experiments,
         seed=seed,
         cuts=tuple(dict.fromkeys(cuts)) or ALL_CUTS,
-        options=_options(cuts, node_command, bypassed),
+        options=_options(cuts, node_command, bypassed, secure),
         directory=out / f"{stamp}-{title}",
         wiring=Wiring(
             node_command=_program(node_command),
             bypassed=frozenset(map(_link, bypassed)),
+            secure=secure,
         ),
     )
     raise SystemExit(STATUS[asyncio.run(_until_told(batch.perform(order, Console())))])
@@ -301,12 +312,14 @@ async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
     return await work
 
 
-def _options(cuts: Sequence[str], node_command: str, bypassed: Sequence[str]) -> str:
+def _options(cuts: Sequence[str], node_command: str, bypassed: Sequence[str], secure: bool) -> str:
     """What repeats the choices, as it is typed."""
     chosen = [f"--cut {cut}" for cut in dict.fromkeys(cuts) if tuple(cuts) != ALL_CUTS]
     chosen += [f"--bypass {shlex.quote(link)}" for link in bypassed]
     if node_command:
         chosen.append(f"--node-command {shlex.quote(node_command)}")
+    if secure:
+        chosen.append("--secure")
     return " ".join(chosen)
 
 

@@ -24,6 +24,7 @@ from dynamo.client.errors import Refused, Unavailable
 from dynamo.client.options import UpdateOptions
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
+from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
 
 CONTENT_TYPE: Final = "text/plain"
@@ -179,7 +180,13 @@ class LabClient:
     """
 
     def __init__(
-        self, name: str, side: str, urls: Mapping[str, str], history: History, timeout_s: float
+        self,
+        name: str,
+        side: str,
+        urls: Mapping[str, str],
+        history: History,
+        timeout_s: float,
+        login: CredentialOptions = NO_LOGIN,
     ) -> None:
         """Name it; nothing is opened yet.
 
@@ -189,6 +196,7 @@ class LabClient:
             urls: node, and where this client reaches it.
             history: takes down what it does.
             timeout_s: see above; nodes are told a little less, so that they have the last word.
+            login: for a secure cluster.
         """
         self.name = self.base = name
         self.side = side
@@ -196,13 +204,14 @@ class LabClient:
         self.timeout_s = timeout_s
         self.history = history
         self._urls = dict(urls)
+        self._login = login
         self._clients: dict[str, Client] = {}
         self._buckets: dict[tuple[str, str, str], BucketClient] = {}
         self._open = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         for node, url in self._urls.items():
-            client = Client([url], timeout_s=self.timeout_s, rest_s=0.0)
+            client = Client([url], timeout_s=self.timeout_s, rest_s=0.0, **self._login)
             self._clients[node] = await self._open.enter_async_context(client)
         return self
 

@@ -143,9 +143,9 @@ class Mesh:
         """What the node is to dial for each of the others."""
         return {other: self._dialled(Link(node, other)) for other in self._ports if other != node}
 
-    def url(self, client: str, node: NodeId) -> str:
+    def url(self, client: str, node: NodeId, scheme: str = "http") -> str:
         """Where the client is to ask the node."""
-        return f"http://{self._dialled(Link(client, node))}"
+        return f"{scheme}://{self._dialled(Link(client, node))}"
 
     def _dialled(self, link: Link) -> Address:
         spec = self._specs[link]

@@ -17,6 +17,7 @@ from chaos.model.recording import HeldValue, Placement, ReplicaState
 from chaos.model.values import text_of
 from dynamo.client.client import Client
 from dynamo.core.cluster.routing_table import decode_table
+from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError
 
 Place = tuple[str, str, str]
@@ -32,15 +33,16 @@ _T = TypeVar("_T")
 class Observer:
     """Eyes on every node, for use inside `async with`."""
 
-    def __init__(self, urls: Mapping[str, str]) -> None:
+    def __init__(self, urls: Mapping[str, str], login: CredentialOptions = NO_LOGIN) -> None:
         """Name the nodes and where each serves HTTP itself."""
         self._urls = dict(urls)
+        self._login = login
         self._eyes: dict[str, Client] = {}
         self._open = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         for node, url in self._urls.items():
-            client = Client([url], timeout_s=_LOOK_S_MAX, rest_s=0.0)
+            client = Client([url], timeout_s=_LOOK_S_MAX, rest_s=0.0, **self._login)
             self._eyes[node] = await self._open.enter_async_context(client)
         return self
 

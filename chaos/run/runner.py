@@ -29,6 +29,7 @@ from chaos.trial.plan import TrialPlan
 from chaos.trial.sampling import Sampler
 from chaos.trial.stage import Stage
 from dynamo.core.ids import NodeId
+from dynamo.local.cluster_directory import remove_secrets
 from dynamo.local.node_process import NodeProcess
 from dynamo.version import VERSION
 
@@ -140,14 +141,16 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
         if not plan.direct:
             probes = (*probes, await distrust.leak_test(opened, heartbeat_s))
         history = History(clock_s)
+        scheme = "https" if order.wiring.secure else "http"
         clients = {
             one.name: await put_away.enter_async_context(
                 LabClient(
                     one.name,
                     one.side,
-                    {node: opened.mesh.url(one.name, NodeId(node)) for node in one.nodes},
+                    {node: opened.mesh.url(one.name, NodeId(node), scheme) for node in one.nodes},
                     history,
                     timeout_s=REQUEST_S,
+                    login=opened.login,
                 )
             )
             for one in plan.clients
@@ -283,8 +286,9 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
 
 
 def _problems(nodes: Path) -> list[str]:
-    """Lines of the nodes' logs that tell of something nobody caught; their data goes."""
+    """Lines of the nodes' logs that tell of something nobody caught; data and secrets go."""
     found: list[str] = []
+    remove_secrets(nodes)
     for node in sorted(path for path in nodes.iterdir() if path.is_dir()):
         for log in sorted(node.glob("log*")):
             few = islice(_telling(log), _PROBLEMS_MAX - len(found))

@@ -235,7 +235,7 @@ class Breaker:
             ClusterError: the cluster does not do it.
         """
         try:
-            async with Client([self.lab.nodes[change.through].url]) as client:
+            async with Client([self.lab.nodes[change.through].url], **self.lab.login) as client:
                 shown = await client.plan_changes({"join": change.join, "replace": change.replace})
                 edge = await self._timed(client.commit_plan(str(shown["plan"])))
         except DynamoError as error:
@@ -252,7 +252,7 @@ class Breaker:
         """
 
         async def removed() -> None:
-            async with Client([self.lab.nodes[self.serving[0]].url]) as client:
+            async with Client([self.lab.nodes[self.serving[0]].url], **self.lab.login) as client:
                 await client.remove(node)
 
         try:

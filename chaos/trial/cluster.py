@@ -54,10 +54,12 @@ class Wiring:
     Attributes:
         node_command: the program that is a node, if not the store's own.
         bypassed: links that lead past the mesh: a lab that is broken on purpose.
+        secure: nodes and clients use TLS, and clients log in.
     """
 
     node_command: tuple[str, ...] = ()
     bypassed: frozenset[Link] = frozenset()
+    secure: bool = False
 
 
 class Lab:
@@ -67,6 +69,7 @@ class Lab:
         nodes: the processes, by name.
         mesh: the links.
         observer: what sees all.
+        login: the arguments with which clients log in.
     """
 
     def __init__(
@@ -77,6 +80,7 @@ class Lab:
         self.nodes: dict[str, NodeProcess] = {str(n): p for n, p in cluster.nodes.items()}
         self.mesh = mesh
         self.observer = observer
+        self.login = cluster.credentials
 
     async def settles(self, within_s: float) -> bool:
         """Wait until no partition moves any more; whether that came in time."""
@@ -141,7 +145,7 @@ async def opened(
         if plan.power_may_fail:
             copies = Path(put_away.enter_context(TemporaryDirectory(prefix="disks-")))
             command = watched(command, directory, copies)
-        cluster = _cluster(plan, directory, base_port, mesh, command)
+        cluster = _cluster(plan, directory, base_port, mesh, command, secure=wiring.secure)
         try:
             await put_away.enter_async_context(cluster)
             if plan.newcomers:
@@ -149,12 +153,18 @@ async def opened(
         except (ConfigError, StartupError) as error:
             raise ClusterError(f"the cluster under test does not start: {error}") from error
         urls = {str(node): process.url for node, process in cluster.nodes.items()}
-        observer = await put_away.enter_async_context(Observer(urls))
+        observer = await put_away.enter_async_context(Observer(urls, cluster.credentials))
         yield Lab(cluster, mesh, observer, copies)
 
 
 def _cluster(
-    plan: TrialPlan, directory: Path, base_port: int, mesh: Mesh, command: Sequence[str]
+    plan: TrialPlan,
+    directory: Path,
+    base_port: int,
+    mesh: Mesh,
+    command: Sequence[str],
+    *,
+    secure: bool,
 ) -> LocalCluster:
     def adjust(config: NodeConfig) -> NodeConfig:
         own = plan.own.get(config.node_id, {})
@@ -179,4 +189,5 @@ def _cluster(
         shared=shared,
         adjust=adjust,
         command=tuple(command),
+        secure=secure,
     )

@@ -13,6 +13,7 @@ from chaos.access.clients import History, LabClient
 from chaos.access.observer import Place
 from chaos.model.modes import Mode
 from chaos.model.recording import Operation
+from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
 """Of more keys than that allows, each is read through fewer nodes."""
@@ -25,7 +26,11 @@ _WORKLOAD: Final = "last reads"
 
 
 async def read_all(
-    places: Mapping[Place, Mode], urls: Mapping[str, str], history: History, timeout_s: float
+    places: Mapping[Place, Mode],
+    urls: Mapping[str, str],
+    history: History,
+    timeout_s: float,
+    login: CredentialOptions = NO_LOGIN,
 ) -> tuple[Operation, ...]:
     """Read them; of reads that had to be repeated all tries are returned.
 
@@ -34,9 +39,10 @@ async def read_all(
         urls: where each node serves.
         history: takes the reads down; of nothing else.
         timeout_s: of a read.
+        login: for a secure cluster.
     """
     room = asyncio.Semaphore(_AT_ONCE)
-    async with LabClient("reader", "roaming", urls, history, timeout_s) as client:
+    async with LabClient("reader", "roaming", urls, history, timeout_s, login) as client:
 
         async def read(place: Place, node: str) -> None:
             _, bucket, key = place

@@ -178,7 +178,7 @@ class Stage(Breaker):
     async def last_reads(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
         urls = {node: self.lab.nodes[node].url for node in self.serving}
-        return await read_all(self._modes, urls, History(self.clock_s), timeout_s)
+        return await read_all(self._modes, urls, History(self.clock_s), timeout_s, self.lab.login)
 
     def converged_after_s(self) -> float | None:
         """From the end of the last fault, or of the load if that was later, until all was equal."""

@@ -13,7 +13,7 @@ from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
-from dynamo.http.failures import WRITING, failed, reply_to
+from dynamo.http.failures import WRITING, failed, reply_to, without_challenge
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.paths import is_data_path
@@ -109,6 +109,8 @@ class Dispatcher:
                 reply = await self._router.reply(request)
             except Exception as error:
                 reply = self.error_reply(error, request.method)
+                if reply.status == 401 and request.headers.get("X-Requested-With"):
+                    reply = without_challenge(reply)
             if (
                 type(reply) is Reply
                 and (size := len(reply.body)) > LARGE_BYTES

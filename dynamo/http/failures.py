@@ -51,6 +51,8 @@ _UNTYPED: Final = frozenset({"PW", "node_confirms"})
 _BEYOND_N_HEADS: Final = {"PUT": PLAIN, "POST": PLAIN, "DELETE": HTML}
 """Riak's content types for a quorum above `n_val`; that of a read has none."""
 
+_CHALLENGE: Final = 'WWW-Authenticate: Basic realm="Riak"\r\n'
+
 _NEEDS_TLS: Final = (
     "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
 )
@@ -93,12 +95,15 @@ def _access_refused(error: AccessRefused) -> Reply:
         case InsecureConnection():
             return text(426, _NEEDS_TLS)
         case NotLoggedIn():
-            return Reply(
-                401, f'{PLAIN}WWW-Authenticate: Basic realm="Riak"\r\n', f"{error}\n".encode()
-            )
+            return Reply(401, PLAIN + _CHALLENGE, f"{error}\n".encode())
         case TooManyRequests(retry_after_s=wait_s):
             return Reply(429, f"{PLAIN}Retry-After: {math.ceil(wait_s)}\r\n", f"{error}\n".encode())
     return text(403, str(error))
+
+
+def without_challenge(reply: Reply) -> Reply:
+    """A 401 for a page that asks for the login itself: a browser shows no dialog for it."""
+    return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
 
 
 def failed(method: str, reply: Reply, error: DynamoError | None) -> Reply:

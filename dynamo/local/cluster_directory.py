@@ -64,6 +64,12 @@ def number_of(node_id: str) -> int:
     return int(node_id[1:])
 
 
+def remove_secrets(path: Path) -> None:
+    """Delete the certificates and the login of a secure cluster; raises `OSError`."""
+    shutil.rmtree(path / CERTS, ignore_errors=True)
+    (path / ADMIN_LOGIN).unlink(missing_ok=True)
+
+
 class ClusterDirectory:
     """The directory of a local cluster, locked by this process.
 
@@ -242,8 +248,7 @@ class ClusterDirectory:
         for _, directory in list(self._node_directories()):
             shutil.rmtree(directory)
         self.shared_path.unlink(missing_ok=True)
-        shutil.rmtree(self.path / CERTS, ignore_errors=True)
-        (self.path / ADMIN_LOGIN).unlink(missing_ok=True)
+        remove_secrets(self.path)
 
     def _highest_number(self) -> int:
         return max((number for number, _ in self._node_directories()), default=0)

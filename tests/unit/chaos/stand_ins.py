@@ -232,6 +232,7 @@ class Cluster:
             seen={name: dict(FIGURES) for name in NAMES},
             opinions={name: set(NAMES) for name in NAMES},
         )
+        self.login = {}
         self.sampler = Sampler(self.lab, self.clock_s)
 
     @property

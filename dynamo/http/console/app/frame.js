@@ -4,6 +4,7 @@ import { h } from "../lib/dom.js";
 import { byName, clock, duration, listed } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
+import { loginForm, logOutButton } from "./login.js";
 
 const OTHERS_NAMED = 4;
 
@@ -35,8 +36,11 @@ export function banner({ health, name }, views, current) {
       h("summary", h("span", "seen from "), h("b", health.node), ` ${clock(health.at_ms)} UTC`),
       h("div", others.length ? others : "No other node can be opened from here."),
     ),
+    logOutButton(),
   );
 }
+
+const consoleAt = (address) => `${location.protocol}//${address}/console${location.hash}`;
 
 function otherConsoles(health) {
   // Nodes on different machines that listen on loopback all have the same address.
@@ -46,7 +50,7 @@ function otherConsoles(health) {
     .filter((one) => sharing[one.http].length === 1)
     .sort((a, b) => byName(a.node, b.node))
     .map(({ node, http }) =>
-      h("a", { key: node, href: `http://${http}/console${location.hash}` }, `open ${node}`),
+      h("a", { key: node, href: consoleAt(http) }, `open ${node}`),
     );
 }
 
@@ -66,10 +70,14 @@ export function silenceNotice(health, ageMs, error) {
 }
 
 export function withoutAnswer(error) {
-  const notice = (tone, title, text) => h(`section.state.${tone}`, h("h1", title), h("p", text));
+  const notice = (tone, title, text) =>
+    h(`section.state.${tone}`, h("h1", title), h("p", text), logOutButton());
   if (!error)
     return notice("ok", `Asking ${location.host} …`, "Usually this takes less than a second.");
-  if ([401, 403].includes(error.status))
+  if (error.status === 401) return loginForm();
+  if (error.status === 426)
+    return notice("warn", "Logins need TLS.", `Open https://${location.host}/console instead.`);
+  if (error.status === 403)
     return notice("warn", "You may not see this cluster.", error.message);
   return notice("warn", `${location.host} cannot tell yet. This page keeps asking.`, error.message);
 }

@@ -20,18 +20,37 @@ class Failure extends Error {
 /** The request never left the page. */
 export class Unsent extends Failure {}
 
+/** `{ user, authorization }`. It is in this variable alone, and never in the browser's storage. */
+let login = null;
+
+/** The user who has logged in, if any. */
+export const loggedIn = () => login?.user;
+
+/** Use a login from now on, if the node takes it. */
+export async function logIn(user, password) {
+  const bytes = new TextEncoder().encode(`${user}:${password}`);
+  const tried = { user, authorization: `Basic ${btoa(String.fromCharCode(...bytes))}` };
+  await send({ path: "/admin/me", as: tried });
+  login = tried;
+}
+
 /** Send a request, and return its response if that is a success. */
-export async function send({ path, timeoutMs = TIMEOUT_MS, ...options }) {
+export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...options }) {
   // Browsers resolve these parts however they are encoded, and would ask for another resource.
   if (/\/\.\.?(\/|\?|$)/.test(path)) {
     throw new Unsent('A browser cannot send "." or ".." as a name.', 400, true);
   }
   const signal = AbortSignal.timeout(timeoutMs);
-  const response = await fetch(url(path), { ...options, signal, cache: "no-store" }).catch(() => {
+  // With the first header, a 401 does not open the browser's own dialog, which has no logout.
+  const sent = [["X-Requested-With", "console"], ...(options.headers ?? [])];
+  if (as) sent.push(["Authorization", as.authorization]);
+  const request = { ...options, headers: sent, signal, cache: "no-store" };
+  const response = await fetch(url(path), request).catch(() => {
     throw new Failure("The node did not answer.", 0, false);
   });
   if (response.ok) return response;
   const { status, statusText, headers } = response;
+  if (status === 401 && as === login) login = null; // more tries would count as guesses
   const text = (await response.text()).trim().slice(0, 500);
   const stated = headers.get("X-Dynamo-Definite");
   const reason = !text || text.startsWith("<") ? statusText : text;

@@ -1,0 +1,46 @@
+// The form that asks for a login, and the button that ends it.
+
+import { askAgain } from "../lib/answers.js";
+import { h, redraw } from "../lib/dom.js";
+import { loggedIn, logIn } from "../lib/http.js";
+import { sign } from "../lib/widgets.js";
+
+const state = { isAsking: false, failure: null };
+
+async function onsubmit(event) {
+  event.preventDefault();
+  const { user, password } = event.target.elements;
+  Object.assign(state, { isAsking: true, failure: null });
+  redraw();
+  try {
+    await logIn(user.value.trim(), password.value);
+    askAgain("/admin/health");
+  } catch (failure) {
+    state.failure = failure;
+    password.select();
+  }
+  state.isAsking = false;
+  redraw();
+}
+
+export function loginForm() {
+  const field = (title, props) => h("label", title, h("input", { required: true, ...props }));
+  return h(
+    "section.login",
+    { key: "login" },
+    h("h1", `Log in to ${location.host}`),
+    h(
+      "form",
+      { onsubmit },
+      field("User", { name: "user", autocomplete: "username", autocapitalize: "none" }),
+      field("Password", { name: "password", type: "password", autocomplete: "current-password" }),
+      state.failure && h("p", { role: "alert" }, sign("bad", state.failure.message)),
+      h("button.primary", { disabled: state.isAsking }, "Log in"),
+    ),
+    h("p", "The login is kept until you reload or close this page."),
+  );
+}
+
+/** To load the page again forgets the login, and all that was read with it. */
+export const logOutButton = () =>
+  loggedIn() && h("button.log-out", { onclick: () => location.reload() }, `Log out ${loggedIn()}`);
