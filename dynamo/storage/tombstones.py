@@ -45,10 +45,12 @@ class KeyList:
 
     Attributes:
         stored: how many entries were stored since it was opened.
+        earliest_ms: is lowered to the instant of each state that expires; its reader may raise it.
     """
 
     def __init__(self, engine: Engine, table: Table, place: Callable[[bytes], bytes]) -> None:
         self.stored = 0
+        self.earliest_ms = 0
         self._engine = engine
         self._table = table
         self._place = place
@@ -175,6 +177,7 @@ class TombstoneStore(KeyList):
             self._gone = self._place(key) if after is None and left is not self else b""
             return () if left is None else (left.delete(key),)
         if at_ms:
+            self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
             entered, facts = self.expiring, _time(at_ms) + len(after).to_bytes(_SIZE_BYTES)
         else:
             entered, facts = self, _time(self._wall_ms())

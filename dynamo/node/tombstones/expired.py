@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from dynamo.core.expiry import NEVER_MS
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.node.part import Job
@@ -14,6 +15,10 @@ PAUSE_S_MAX: Final = 60.0
 ENTRIES_PER_PAUSE_S: Final = 10_000
 """A pass reads the entries of live keys too, so a longer list gets longer pauses."""
 
+SKIPS_MAX: Final = 12
+"""Passes are skipped while no key is due, but not for ever: one misses entries that are still being
+committed."""
+
 
 class Expired(Tombstones):
     """Collects the expired keys of the partitions that this node owns.
@@ -23,6 +28,7 @@ class Expired(Tombstones):
     """
 
     waiting = ExpiredKeys()
+    _skips = 0
 
     def jobs(self) -> Mapping[str, Job]:
         return {"expired keys": self.step}
@@ -43,6 +49,10 @@ class Expired(Tombstones):
         Raises:
             StorageError: the disk cannot be read.
         """
+        if self._cluster_ms() < self._store.earliest_ms and self._skips < SKIPS_MAX:
+            self._skips += 1
+            return
+        self._skips, self._store.earliest_ms = 0, NEVER_MS
         if self._collects:
             await super().look()
         keys = size_bytes = 0
@@ -55,7 +65,8 @@ class Expired(Tombstones):
         )
 
     def _due(self, entries: list[Tombstone]) -> list[Tombstone]:
-        now_ms = self._cluster_ms()
+        now_ms, store = self._cluster_ms(), self._store
+        store.earliest_ms = min([store.earliest_ms, *(one.since_ms for one in entries)])
         return [one for one in entries if one.since_ms <= now_ms]
 
     def _count_collected(self, keys: int) -> None:
