@@ -1,20 +1,14 @@
 """Coordinates the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
 
-A read is coordinated by the node that receives it (`reads/`), a write by a primary of its key
-(`writer.py`). Here requests begin and end, and are counted and timed.
+A read is coordinated by the node that receives it (`reads/reader.py`), a write by a primary of its
+key (`writes/writer.py`). Here writes begin and end, and are counted and timed.
 """
 
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 
-from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import (
-    decode_clock,
-    decode_value,
-    encode_siblings,
-    encode_value,
-)
+from dynamo.core.codec import decode_clock, decode_value, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import Update
@@ -25,22 +19,17 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
-from dynamo.errors import (
-    DeadlineExceeded,
-    DynamoError,
-    PlacementPassed,
-    QuorumError,
-)
+from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.environment import Environment, catch_up
-from dynamo.node.requests.reads.hedged_read import HedgedRead, Hedging
-from dynamo.node.requests.reads.read import CopyRemoved, Read, ReadReport
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.reads.read import ReadReport
+from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import Searching
 from dynamo.node.requests.session_writes import sure_primaries, write_in_session
-from dynamo.node.requests.slow_requests import SLOW_S, Kind, Notable, Quota, notable, sample_gaps
+from dynamo.node.requests.slow_requests import SLOW_S, Kind, Observers, notable
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.client_update import Applied, ClientUpdate, received_update
 from dynamo.node.requests.updates.updater import Updater
@@ -62,8 +51,9 @@ class Coordinator:
     """Coordinates the requests that clients send to this node, and writes that peers forward.
 
     Attributes:
-        on_notable: called with requests that failed or were slow, within a quota. Must not raise.
-        on_sample: called with a sample of all requests. Must not raise.
+        get: reads a key; see `Reader.get`.
+        on_notable: see `Observers`.
+        on_sample: see `Observers`.
     """
 
     def __init__(
@@ -84,105 +74,18 @@ class Coordinator:
         self._env = env
         self._view = view
         self._epochs = epochs
-        self._hedging = Hedging(env, view, replica)
-        self._searching = searching
         self._stats = stats
         self._pacer = pacer
         self._clock_s = env.loop.time
         self._stopwatch_s = env.stopwatch_s
         self._wall_ms = wall_ms
-        self._sample_gaps = sample_gaps()
-        self._until_sample = next(self._sample_gaps)
+        self._observers = observers = Observers(env.loop.time)
+        self.on_notable, self.on_sample = observers.on_notable, observers.on_sample
+        self.get = Reader(env, view, replica, searching, epochs, stats, pacer, observers).get
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
         self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
-        self._quota = Quota(env.loop.time)
-        self.on_notable: list[Callable[[Notable], None]] = []
-        self.on_sample: list[Callable[[Key, Kind], None]] = []
-
-    # -- reads -----------------------------------------------------------------------------------
-
-    async def get(
-        self,
-        key: Key,
-        quorum: ReadQuorum,
-        *,
-        timeout_s: float,
-        trace: Trace | None = None,
-        report: ReadReport | None = None,
-        session: Session | None = None,
-    ) -> Siblings:
-        """The merged state of `key` on the replicas that answer; EMPTY if it was never written.
-
-        Args:
-            key: the key to read.
-            quorum: the answers that are needed.
-            timeout_s: limit for the whole read.
-            trace: the record for the receipt, if the client wants one.
-            report: filled in with facts about the read.
-            session: the state has all that this knows of the key, and is added to it.
-
-        Raises:
-            BadRequest: the key is not valid.
-            QuorumError: too few replicas answered or can be reached.
-            DeadlineExceeded: the read took too long.
-        """
-        began_s, until_s = self._stopwatch_s(), self._clock_s() + timeout_s
-        encoded = encode_key(key)
-        stats, deadlines = self._stats, self._env.deadlines
-        self._until_sample -= 1
-        if not self._until_sample:
-            self._sample(key, "get")
-        stats.counters.node_gets += 1
-        stats.gets.add()
-        stats.gets_at_work += 1
-        read: Read | HedgedRead | None = None
-        failure = None
-        try:
-            while True:
-                route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
-                read = self._hedging.begin(encoded, route, quorum) if trace is None else None
-                if read is None:
-                    read = self._read_all(encoded, route, quorum, trace)
-                deadlines.add(read, until_s)
-                try:
-                    state = await read.done
-                    break
-                except CopyRemoved:
-                    if self._clock_s() >= until_s:
-                        raise DeadlineExceeded(definite=True) from None
-                except PlacementPassed:
-                    await catch_up(self._epochs, route, until_s)
-                finally:
-                    deadlines.remove(read)
-            if session is not None:
-                holders = read.primaries() if read.is_unanimous() else 0
-                state = await self._searching.complete(encoded, session, state, holders, until_s)
-        except DynamoError as error:
-            stats.counters.reads_unmet += 1
-            failure = error
-            raise
-        finally:
-            stats.gets_at_work -= 1
-            took_s = self._stopwatch_s() - began_s
-            stats.get_latency.add(took_s)
-            self._pacer.observe(took_s)
-            if (failure or took_s >= SLOW_S) and self._quota.allows(failure):
-                account = None if read is None else read.account
-                self._report(notable(key, "get", took_s, failure, account))
-        if report is not None:
-            report.primaries = read.primaries()
-        stats.answered(state)
-        return state
-
-    def _read_all(self, key: bytes, route: Route, quorum: ReadQuorum, trace: Trace | None) -> Read:
-        notes = None if trace is None else trace.begin_read(self._view.me)
-        read = Read(self._env, key, route, quorum, notes)
-        read.start()
-        return read
-
-    # -- writes ----------------------------------------------------------------------------------
 
     async def put(
         self,
@@ -259,12 +162,12 @@ class Coordinator:
     async def _counted(
         self, key: Key, kind: Kind, put: _Write, write: Callable[[_Write], Awaitable[_Result]]
     ) -> _Result:
-        began_s, stats = self._stopwatch_s(), self._stats
+        began_s, stats, observers = self._stopwatch_s(), self._stats, self._observers
         stats.counters.node_puts += 1
         stats.puts.add()
-        self._until_sample -= 1
-        if not self._until_sample:
-            self._sample(key, kind)
+        observers.until_sample -= 1
+        if not observers.until_sample:
+            observers.sample(key, kind)
         stats.puts_at_work += 1
         failure = None
         try:
@@ -279,8 +182,8 @@ class Coordinator:
             if put.trace is None:  # otherwise the time includes the wait for the receipt
                 stats.put_latency.add(took_s)
                 self._pacer.observe(took_s)
-            if (failure or took_s >= SLOW_S) and self._quota.allows(failure):
-                self._report(notable(key, kind, took_s, failure, put.account))
+            if (failure or took_s >= SLOW_S) and observers.allows(failure):
+                observers.report(notable(key, kind, took_s, failure, put.account))
             del failure  # its traceback holds this frame, and with it the value
 
     async def delete(
@@ -315,8 +218,8 @@ class Coordinator:
                 self._writer.check_reachable(key, write, trace)
             except QuorumError as error:
                 self._stats.counters.writes_unmet += 1
-                if self._quota.allows(error):
-                    self._report(notable(key, "delete", 0.0, error, None))
+                if self._observers.allows(error):
+                    self._observers.report(notable(key, "delete", 0.0, error, None))
                 raise
             state = await self.get(
                 key, read, timeout_s=timeout_s, trace=trace, report=report, session=session
@@ -371,9 +274,10 @@ class Coordinator:
             raise
         finally:
             took_s = self._stopwatch_s() - began_s
-            if (failure or took_s >= SLOW_S) and put.account and self._quota.allows(failure):
+            if (failure or took_s >= SLOW_S) and put.account and self._observers.allows(failure):
                 kind = _kind_of(decode_value(put.value)) if isinstance(put, ClientWrite) else "put"
-                self._report(notable(decode_key(put.key), kind, took_s, failure, put.account, by))
+                key = decode_key(put.key)
+                self._observers.report(notable(key, kind, took_s, failure, put.account, by))
             del failure
 
     async def _read_back(self, put: ClientWrite) -> Siblings:
@@ -381,15 +285,6 @@ class Coordinator:
         n = put.quorum.n
         read = ReadQuorum(n=n, r=n - put.quorum.needed + 1, sloppy=put.quorum.sloppy)
         return await self.get(decode_key(put.key), read, timeout_s=put.deadline_s - self._clock_s())
-
-    def _sample(self, key: Key, kind: Kind) -> None:
-        self._until_sample = next(self._sample_gaps)
-        for sampled in self.on_sample:
-            sampled(key, kind)
-
-    def _report(self, request: Notable) -> None:
-        for noted in self.on_notable:
-            noted(request)
 
 
 def _kind_of(value: Value) -> Kind:

@@ -1,7 +1,7 @@
 """What a coordinator tells observers: requests that failed or were slow, and a sample of all."""
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import cycle
 from typing import Literal, NamedTuple
@@ -41,13 +41,23 @@ class Notable(NamedTuple):
     receipt: Receipt
 
 
-class Quota:
-    """Lets the first `NOTABLE_PER_S_MAX` slow and failed requests of each second be told."""
+class Observers:
+    """Those who are told of requests. They must not raise.
+
+    Attributes:
+        on_notable: called with the first `NOTABLE_PER_S_MAX` slow and failed ones of each second.
+        on_sample: called with a sample of all requests.
+        until_sample: each request counts it down, and calls `sample` at 0. This saves a call.
+    """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
         self._second = 0
         self._told = [0, 0]
+        self._gaps = cycle(_GAPS)
+        self.until_sample = next(self._gaps)
+        self.on_notable: list[Callable[[Notable], None]] = []
+        self.on_sample: list[Callable[[Key, Kind], None]] = []
 
     def allows(self, error: DynamoError | None) -> bool:
         """Count a request that ended so. Returns whether it may be told."""
@@ -55,6 +65,17 @@ class Quota:
             self._second, self._told = second, [0, 0]
         self._told[error is None] += 1
         return self._told[error is None] <= NOTABLE_PER_S_MAX
+
+    def report(self, request: Notable) -> None:
+        """Tell of a request that `allows` has let through."""
+        for noted in self.on_notable:
+            noted(request)
+
+    def sample(self, key: Key, kind: Kind) -> None:
+        """Tell of a request as one of the sample."""
+        self.until_sample = next(self._gaps)
+        for sampled in self.on_sample:
+            sampled(key, kind)
 
 
 def notable(
@@ -74,8 +95,3 @@ def notable(
             known = replace(known, forwarded_by=forwarded_by)
         receipt = Receipt(read=known) if kind == "get" else Receipt(write=known)
     return Notable(key, kind, duration_s, error, receipt)
-
-
-def sample_gaps() -> Iterator[int]:
-    """The numbers of requests from each sample to the next."""
-    return cycle(_GAPS)

@@ -1,13 +1,13 @@
 """Few slow and failed requests are told, however many there are."""
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.requests.slow_requests import NOTABLE_PER_S_MAX, Quota
+from dynamo.node.requests.slow_requests import NOTABLE_PER_S_MAX, Observers
 
 
 def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():
     now_s = 5.0
-    quota = Quota(lambda: now_s)
-    assert sum(quota.allows(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
-    assert quota.allows(DeadlineExceeded())
+    observers = Observers(lambda: now_s)
+    assert sum(observers.allows(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
+    assert observers.allows(DeadlineExceeded())
     now_s += 1
-    assert quota.allows(None)
+    assert observers.allows(None)
