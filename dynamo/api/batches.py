@@ -1,7 +1,7 @@
 """Reads and updates of many keys: in order for each key, side by side for different ones."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.api.admission import Admission
@@ -63,8 +63,9 @@ class Batches:
         for place, (key, _) in enumerate(jobs):
             places.setdefault(key, []).append(place)
         done: list[Done] = [()] * len(jobs)
+        lanes = iter(places.values())  # each worker takes the next one
 
-        async def work(lanes: Iterator[list[int]]) -> None:
+        async def work() -> None:
             for lane in lanes:
                 for place in lane:
                     admission.begin()
@@ -75,14 +76,17 @@ class Batches:
                     finally:
                         admission.end()
 
-        lanes = iter(places.values())
-        workers = min(len(places), AT_ONCE_MAX, admission.limit - admission.in_flight)
-        if workers == 1:
-            await work(lanes)
-        else:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(workers):
-                    group.create_task(work(lanes))
+        async def work_if_admitted() -> None:
+            if not admission.is_closed:
+                await work()
+
+        if len(places) == 1:
+            await work()
+            return done
+        async with asyncio.TaskGroup() as group:
+            for _ in range(min(len(places), AT_ONCE_MAX) - 1):
+                group.create_task(work_if_admitted())
+            await work()
         return done
 
     async def _run(

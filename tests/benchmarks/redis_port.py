@@ -36,14 +36,17 @@ from tests.unit.resp.talk import connected
 DEPTH = 16
 """Commands of a pipeline, and keys of an MGET."""
 
+DEEP_CONNECTIONS = 4
+"""For those two. With more, a slow machine would refuse commands as overload."""
+
 _KEYS_A_SECOND = 3000  # about; redis-benchmark takes a count, not a time
 _KEY = "key:__rand_int__"
 
 
-async def _by_resp(port, pids, keys, *options, keys_each=1):
+async def _by_resp(port, pids, keys, *options, connections=CONNECTIONS, keys_each=1):
     """The CPU time of the nodes for each key, in microseconds."""
     before_s = cpu_s(pids)
-    common = ("-p", port, "-c", CONNECTIONS, "-r", KEYS, "-d", VALUE_BYTES, "-n", keys // keys_each)
+    common = ("-p", port, "-c", connections, "-r", KEYS, "-d", VALUE_BYTES, "-n", keys // keys_each)
     process = await asyncio.create_subprocess_exec(
         "redis-benchmark", *map(str, (*common, *options)), stdout=asyncio.subprocess.DEVNULL
     )
@@ -64,16 +67,17 @@ async def _compare(redis, cluster, port, rounds, duration_s):
     turn = CONNECTIONS * DEPTH  # so that redis-benchmark sends no more than it is asked to
     keys = max(round(duration_s * _KEYS_A_SECOND / turn), 1) * turn
     resp = partial(_by_resp, port, [node.pid for node in cluster.nodes.values()], keys)
+    deep = partial(resp, connections=DEEP_CONNECTIONS)
     http = partial(over_http, cluster.urls[:1], duration_s, "--no-preload")
     runs = {  # each with the run that it is compared with
         "HTTP GET": (lambda: _servers_us(http(read_fraction=1)), "HTTP GET"),
         "GET": (lambda: resp("-t", "get"), "HTTP GET"),
-        "GET, pipelined": (lambda: resp("-t", "get", "-P", DEPTH), "HTTP GET"),
-        "MGET, each key": (lambda: resp("MGET", *[_KEY] * DEPTH, keys_each=DEPTH), "HTTP GET"),
+        "GET, pipelined": (lambda: deep("-t", "get", "-P", DEPTH), "HTTP GET"),
+        "MGET, each key": (lambda: deep("MGET", *[_KEY] * DEPTH, keys_each=DEPTH), "HTTP GET"),
         "Redis GET": (lambda: _servers_us(redis.reads(duration_s / 4)), "HTTP GET"),
         "HTTP PUT": (lambda: _servers_us(http()), "HTTP PUT"),
         "SET": (lambda: resp("-t", "set"), "HTTP PUT"),
-        "SET, pipelined": (lambda: resp("-t", "set", "-P", DEPTH), "HTTP PUT"),
+        "SET, pipelined": (lambda: deep("-t", "set", "-P", DEPTH), "HTTP PUT"),
         "Redis SET, WAIT 1": (lambda: _servers_us(redis.writes(duration_s)), "HTTP PUT"),
     }
     used_us = defaultdict(list)
