@@ -177,6 +177,7 @@ class LabClient:
         side: where it stands in the experiment's cut.
         nodes: whom it may ask.
         timeout_s: how long it waits for an answer.
+        redis_ports: by node, where it serves Redis clients.
     """
 
     def __init__(
@@ -203,6 +204,7 @@ class LabClient:
         self.nodes = tuple(urls)
         self.timeout_s = timeout_s
         self.history = history
+        self.redis_ports: Mapping[str, int] = {}
         self._urls = dict(urls)
         self._login = login
         self._clients: dict[str, Client] = {}

@@ -14,6 +14,7 @@ from chaos.checkers import (
     last_write_wins,
     lost_writes,
     overlap,
+    redis_clients,
     resurrection,
     sibling_sets,
     witness,
@@ -46,7 +47,9 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         outcomes += [check(trial) for check in _OF_SIBLINGS]
     if Conflicts.LWW in conflicts:
         outcomes.append(last_write_wins.check(trial))
-    if any(kind.is_datatype for kind in conflicts):  # their values are not what anybody wrote
+    if Conflicts.REDIS in conflicts:
+        outcomes += [redis_clients.check(trial), convergence.check(trial)]
+    elif any(kind.is_datatype for kind in conflicts):  # their values are not what anybody wrote
         outcomes += [datatypes.check(trial), convergence.check(trial)]
     else:
         if overlap.overlapping(trial) & asked:

@@ -28,6 +28,7 @@ from chaos.experiments.pbs import Pbs
 from chaos.experiments.power_cut import PowerCut
 from chaos.experiments.quorum_is_not_atomic import QuorumIsNotAtomic
 from chaos.experiments.read_repair import ReadRepair
+from chaos.experiments.redis_split import RedisSplit
 from chaos.experiments.removed_node import RemovedNode
 from chaos.experiments.replaced_node import ReplacedNode
 from chaos.experiments.siblings_or_clocks import SiblingsOrClocks
@@ -67,6 +68,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     ReplacedNode(),
     Expiry(),
     DataTypes(),
+    RedisSplit(),
     Matrix(),
 )
 

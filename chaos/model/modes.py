@@ -24,6 +24,9 @@ class Conflicts(enum.StrEnum):
     SET = "set"
     """The keys are data types, which the store merges."""
 
+    REDIS = "redis"
+    """The built-in type, whose clients speak the Redis protocol."""
+
     @property
     def is_datatype(self) -> bool:
         """Whether clients send operations, and not values."""

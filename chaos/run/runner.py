@@ -155,6 +155,8 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
             )
             for one in plan.clients
         }
+        for client in clients.values():
+            client.redis_ports = {name: one.config.redis_port for name, one in opened.nodes.items()}
         sampler = Sampler(opened, clock_s)
         stage = Stage(
             plan,

@@ -15,9 +15,9 @@ from typing import Final
 from chaos.access.mesh import Mesh, NodePorts
 from chaos.access.observer import Observer
 from chaos.errors import ClusterError, PowerError, SettingError
-from chaos.host.ports import free_base_port
+from chaos.host.ports import free_base_port, free_ports
 from chaos.model.links import Link
-from chaos.model.modes import BUCKET_TYPES
+from chaos.model.modes import BUCKET_TYPES, Conflicts
 from chaos.power_cut.unsynced import roll_back, watched
 from chaos.toxiproxy.api import Api
 from chaos.trial.plan import TrialPlan
@@ -169,6 +169,8 @@ def _cluster(
     def adjust(config: NodeConfig) -> NodeConfig:
         own = plan.own.get(config.node_id, {})
         changes = {"peer_addresses": mesh.peer_addresses(config.node_id), **own}
+        if any(mode.conflicts is Conflicts.REDIS for mode in plan.modes):
+            (changes["redis_port"],) = free_ports(1)
         return dataclasses.replace(config, **changes)  # type: ignore[arg-type]
 
     try:

@@ -1,0 +1,63 @@
+"""What Redis clients are promised: no stale read, no lost write or increment, never two winners.
+
+The last reads count as reads, so whatever is lost shows as a stale one.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import Place
+from chaos.model.findings import RuleOutcome
+from chaos.model.recording import Operation, Outcome, Trial
+
+RULE: Final = "Redis clients read every acknowledged write, and a lock has one winner"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Hold each read against the writes of its key that may have had an effect."""
+    writes: dict[Place, list[Operation]] = defaultdict(list)
+    for one in trial.operations:
+        if one.is_write and one.outcome is not Outcome.FAIL:
+            writes[one.place].append(one)
+    answered = [one for one in (*trial.operations, *trial.last_reads) if one.outcome is Outcome.OK]
+    reads = [one for one in answered if not one.is_write]
+    breaches = [breach for read in reads for breach in _of_read(read, writes.get(read.place, ()))]
+    won = 0
+    for place, some in writes.items():
+        winners = [one for one in some if one.workload == "locks" and one.outcome is Outcome.OK]
+        won += len(winners)
+        if len(winners) > 1:
+            said = f"{at(place)} was won by {' and '.join(one.client for one in winners)}"
+            breaches.append(Breach(said, tuple(one.index for one in winners)))
+    read_last = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"{counted(len(reads), 'read')} showed all of"
+        f" {counted(len(answered) - len(reads), 'acknowledged write')};"
+        f" {counted(won, 'lock')} had one winner each",
+        broken="promises are broken",
+        breaches=breaches,
+        unknown=[f"{at(one)} was not read in the end" for one in sorted(writes.keys() - read_last)],
+    )
+
+
+def _of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
+    begun = [one for one in writes if one.invoked_s <= read.returned_s]
+    done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
+    shown, where = read.shown or (), f"{at(read.place)} at {read.node}"
+    if writes and writes[0].workload == "counters":
+        if not len(done) <= sum(map(int, shown)) <= len(begun):
+            yield Breach(f"{where} is {shown}, not from {len(done)} to {len(begun)}")
+        return
+    source = next((one for one in begun if (one.written,) == shown), None)
+    if shown and source is None:
+        yield Breach(f"{where} is {shown}, which nobody has written")
+        return
+    for write in done:  # one with an unknown outcome may take effect at any later time
+        if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
+            yield Breach(f"{where} is {shown} after {told(write)}", (write.index,))
+            return

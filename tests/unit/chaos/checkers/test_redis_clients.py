@@ -1,0 +1,42 @@
+"""The rule for Redis clients, on recordings that are made up."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers import redis_clients
+from chaos.checkers.rules import standard
+from chaos.model.findings import Verdict
+from chaos.model.modes import Conflicts, Mode
+from chaos.model.recording import Action, Outcome
+from tests.unit.chaos.experiments.recordings import Cut
+
+OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
+
+
+@pytest.mark.parametrize(
+    ("workload", "outcomes", "shown", "holds"),
+    [
+        ("sessions", (OK, OK), ("second",), True),
+        ("sessions", (OK, OK), ("first",), False),
+        ("sessions", (OK, INFO), ("first",), True),
+        ("sessions", (INFO, OK), ("first",), True),
+        ("sessions", (OK, FAIL), ("second",), False),
+        ("sessions", (OK, FAIL), (), False),
+        ("counters", (OK, INFO), ("2",), True),
+        ("counters", (OK, OK), ("1",), False),
+        ("counters", (OK, FAIL), ("2",), False),
+        ("locks", (OK, FAIL), ("first",), True),
+        ("locks", (OK, OK), ("second",), False),
+    ],
+)
+def test_a_read_after_two_writes(workload, outcomes, shown, holds):
+    cut = Cut(mode=Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS))
+    cut.asks("A", Action.PUT, [1.0, 2.0])
+    cut.operations = [
+        replace(write, workload=workload, written=name, outcome=outcome)
+        for write, name, outcome in zip(cut.operations, ("first", "second"), outcomes, strict=True)
+    ]
+    read = replace(cut.operations[0], action=Action.GET, outcome=OK, written=None, shown=shown)
+    trial = replace(cut.trial(), last_reads=(replace(read, invoked_s=9.0, returned_s=9.1),))
+    verdict = {one.rule: one.verdict for one in standard(trial)}[redis_clients.RULE]
+    assert verdict is (Verdict.PASS if holds else Verdict.FAIL)
