@@ -11,7 +11,7 @@ from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
 from dynamo.core.datatypes.operations import Look, Refusal, Result, Touch, Update
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
@@ -106,10 +106,10 @@ class Datatypes:
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
         node.view.require_level(2, "a data type")
         at_ms, operations = expires_at_ms(node, properties, asked), update.operations
-        if at_ms is not None or asked.ttl_s == 0:
-            operations += (Touch(at_ms),)
-        if return_content:
+        if return_content:  # before the touch, whose instant may have passed by then
             operations += (Look(),)
+        if is_touched := at_ms is not None or asked.ttl_s == 0:
+            operations += (Touch(at_ms),)
         known = {} if session is None else session.covering(encode_key(key), {})
         applied = await node.coordinator.update(
             key,
@@ -122,9 +122,11 @@ class Datatypes:
         _raise_refusal(applied)
         if not return_content:
             return Found(None, {}, self._left_ms(at_ms))
-        content, seen = applied.results[-1].found, applied.seen()
+        content, seen = applied.results[len(update.operations)].found, applied.seen()
+        if content is not None and not is_touched:
+            at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return Found(content, seen, self._left_ms(content.expires_at_ms if content else None))
+            return Found(content, seen, self._left_ms(at_ms))
         try:  # the session has seen more than the coordinator
             return await self.read(key, asked, timeout_s, session=session)
         except DynamoError as error:
@@ -137,7 +139,16 @@ class Datatypes:
 
 
 def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum, WriteQuorum]:
-    """Unless the request says more, the read needs no more than the write: w=1 means one node."""
+    """Unless the request says more, the read needs no more than the write: w=1 means one node.
+
+    Raises:
+        BadRequest: the bucket keeps no siblings, so a delete would drop what it has not seen.
+    """
+    if properties.conflicts is not Conflicts.SIBLINGS:
+        raise BadRequest(
+            "this bucket keeps no siblings, so it cannot merge updates: set its allow_mult to true"
+            " and its last_write_wins to false"
+        )
     read, write = properties.read_quorum(asked), properties.write_quorum(asked)
     if asked.r is None and read.r > write.needed:
         read = replace(read, r=write.needed)

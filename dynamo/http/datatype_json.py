@@ -51,7 +51,10 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
         raise BadRequest(f"Couldn't decode JSON: {error}") from error
     context = _context(said.pop("context", None)) if isinstance(said, dict) else None
     parser = _Parser(kind, precision, has_context=context is not None)
-    return Update(tuple(parser.operations(kind, (), said)), context)
+    try:
+        return Update(tuple(parser.operations(kind, (), said)), context)
+    except RecursionError:  # while a wrong part is quoted
+        raise BadRequest("Couldn't decode JSON: it is nested too deeply") from None
 
 
 class _Parser:

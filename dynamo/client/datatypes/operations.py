@@ -140,6 +140,7 @@ def read_fields(value: Json) -> dict[str, Any]:
 
 
 def _texts(members: Collection[str]) -> list[Json]:
-    if isinstance(members, str) or not all(isinstance(member, str) for member in members):
-        raise BadRequest(f"members of a set must be several texts, got {members!r:.80}")
+    is_several = isinstance(members, Collection) and not isinstance(members, str)
+    if not is_several or not all(isinstance(member, str) for member in members):
+        raise BadRequest(f"members of a set must be a list or set of texts, got {members!r:.80}")
     return list(members)

@@ -7,10 +7,11 @@ entries to remove: given to `Siblings.write`, it would drop siblings whose entri
 from typing import NamedTuple
 
 from dynamo.core.codec import encode_value
+from dynamo.core.conflicts import is_live
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, object_in, values_of
-from dynamo.core.datatypes.operations import Result, Update, has_one_winner
+from dynamo.core.datatypes.operations import Delete, Result, Update, has_one_winner
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Siblings
@@ -68,7 +69,9 @@ def state_after_update(
             raise BadRequest(f"the answers of one update have at most {bytes_max} bytes")
         has_won = has_won or (result.number > 0 and has_one_winner(operation))
         results.append(result)
-    if not draft.is_changed:
+    # An expired value may be alive by another clock, or after a touch that is on its way.
+    buries = old is None and Delete() in update.operations and is_live(state)
+    if not (draft.is_changed or buries):
         return Updated(state, results)
     value = to_value(Version({**replaced, actor: dot.counter}, draft.content), now_ms)
     size = len(value.body)

@@ -80,7 +80,16 @@ async def test_no_other_answer_is_taken_for_a_counter_of_zero(answer, error):
 
 
 @pytest.mark.parametrize(
-    "change", [1, ["a"], b"a", Increment(1.5), Members(add="word"), Members(remove=[1])]
+    "change",
+    [
+        1,
+        ["a"],
+        b"a",
+        Increment(1.5),
+        Members(add="word"),
+        Members(remove=[1]),
+        Members(add=iter("a")),
+    ],
 )
 def test_a_change_of_a_field_that_could_be_misunderstood_is_refused(change):
     with pytest.raises(BadRequest):

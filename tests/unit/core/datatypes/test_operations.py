@@ -39,9 +39,9 @@ class Copy:
     def __init__(self, name=b"a", state=EMPTY):
         self.actor, self.state = name * 8, state
 
-    def run(self, *operations, bytes_max=2**20, **options):
+    def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, **options):
         update = Update(operations, **options)
-        self.updated = state_after_update(self.state, self.actor, 0, update, NOW_MS, bytes_max)
+        self.updated = state_after_update(self.state, self.actor, 0, update, now_ms, bytes_max)
         self.state = self.updated.state
         return [result.refusal or result.number for result in self.updated.results]
 
@@ -247,3 +247,15 @@ def test_damaged_content_is_a_codec_error_or_other_content():
         except CodecError:
             refused += 1
     assert 0 < refused < 500
+
+
+def test_the_delete_of_an_expired_key_holds_against_a_touch_and_a_slower_clock():
+    deleting = Copy()
+    deleting.run(SetText(b"session", expires_at_ms=NOW_MS + 1))
+    touching = Copy(b"b", deleting.state)
+    touching.run(Touch(None))
+    assert deleting.run(Delete(), now_ms=NOW_MS + 1) == [0]
+    assert (deleting.value, deleting.merged(touching).value) == (None, None)
+    deleted = deleting.state
+    deleting.run(Delete())
+    assert deleting.state is deleted

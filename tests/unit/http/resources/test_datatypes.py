@@ -1,6 +1,7 @@
 """Data types over HTTP, at one node. Riak's recorded answers are in `tests/conformance/`."""
 
 import json
+import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -78,6 +79,12 @@ def test_what_is_no_operation_is_refused(kind, said):
         parse_update(body, Kind(kind), 14)
 
 
+def test_json_that_only_just_decodes_is_refused_too():
+    for depth in range(sys.getrecursionlimit() - 200, sys.getrecursionlimit()):
+        with pytest.raises(BadRequest):
+            parse_update(b"[" * depth + b"]" * depth, Kind.COUNTER, 14)
+
+
 _WORDS = "add add_all remove remove_all update increment assign enable disable context"
 _NAMES = st.sampled_from([*_WORDS.split(), "n_counter", "s_set", "r_register", "f_flag", "m_map"])
 _DOCUMENTS = st.recursive(
@@ -147,6 +154,24 @@ async def test_a_ttl_stays_through_updates_and_a_touch_changes_it():
         assert 490 < await left_s() <= 500
         await keys.post("counter", 1, "ttl_s=0")
         assert (await left_s(), (await keys.read("counter"))["value"]) == (float("inf"), 3)
+
+
+async def test_an_update_whose_ttl_passes_on_its_way_still_tells_its_result(monkeypatch):
+    monkeypatch.setattr("dynamo.api.datatypes.expires_at_ms", lambda *_: 1)
+    async with typed() as keys:
+        told = await keys.post("counter", 5, "ttl_s=1&returnbody=true")
+        assert (told.status, json.loads(told.body).get("value")) == (200, 5)
+        assert (await keys.get("counter")).status == 404
+
+
+async def test_a_bucket_that_keeps_no_siblings_takes_no_updates():
+    """There a delete would drop, and a read would hide, an add that the delete has not seen."""
+    props = b'{"props":{"allow_mult":true,"last_write_wins":true,"dvv_enabled":false}}'
+    async with typed() as keys:
+        await keys.talk.ask("PUT", "/types/set/buckets/b/props", JSON, props)
+        await keys.talk.ask("PUT", "/buckets/b/props", JSON, props)
+        assert (await keys.post("set", {"add": "a"})).status == 400
+        assert (await keys.talk.ask("POST", "/buckets/b/counters/k", body=b"1")).status == 400
 
 
 async def test_a_data_type_is_an_object_under_keys_and_a_plain_object_is_never_overwritten():
