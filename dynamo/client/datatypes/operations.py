@@ -1,7 +1,7 @@
 """Changes of data types as the JSON of Riak's API, and its values as Python's. Pure."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -139,7 +139,7 @@ def read_fields(value: Json) -> dict[str, Any]:
     return fields
 
 
-def _texts(members: Collection[str]) -> list[Json]:
+def _texts(members: Iterable[str]) -> list[Json]:
     is_several = isinstance(members, Collection) and not isinstance(members, str)
     if not is_several or not all(isinstance(member, str) for member in members):
         raise BadRequest(f"members of a set must be a list or set of texts, got {members!r:.80}")

@@ -7,7 +7,6 @@ entries to remove: given to `Siblings.write`, it would drop siblings whose entri
 from typing import NamedTuple
 
 from dynamo.core.codec import encode_value
-from dynamo.core.conflicts import is_live
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, object_in, values_of
@@ -69,9 +68,10 @@ def state_after_update(
             raise BadRequest(f"the answers of one update have at most {bytes_max} bytes")
         has_won = has_won or (result.number > 0 and has_one_winner(operation))
         results.append(result)
-    # An expired value may be alive by another clock, or after a touch that is on its way.
-    buries = old is None and Delete() in update.operations and is_live(state)
-    if not (draft.is_changed or buries):
+    # An expired value is deleted too: by another clock, or after a touch on its way, it is alive.
+    if not draft.is_changed and (
+        Delete() not in update.operations or all(before.deleted for before in values)
+    ):
         return Updated(state, results)
     value = to_value(Version({**replaced, actor: dot.counter}, draft.content), now_ms)
     size = len(value.body)
