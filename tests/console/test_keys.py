@@ -109,6 +109,17 @@ async def test_names_and_values_are_text_whatever_they_contain(tab):
     await tab.shows("cannot send")
 
 
+async def test_a_name_that_is_shown_can_be_typed(tab, client):
+    buckets = {"shop/lists/bob": client.bucket("lists", bucket_type="shop")}
+    buckets["photos/2024/bob"] = client.bucket("photos")
+    await tab.open("keys")
+    for (shown, bucket), key in zip(buckets.items(), ("bob", "2024/bob"), strict=True):
+        await bucket.put(key, b"x", w="all")
+        await tab.page.get_by_label("Bucket/key").fill(shown)
+        await tab.click("Look up")
+        await tab.shows(f"{shown} has one value", "h1")
+
+
 async def test_a_type_is_created_and_its_keys_are_listed_by_the_page(tab, client):
     page = tab.page
     await tab.open("keys")
@@ -201,7 +212,7 @@ async def test_the_dialog_lists_each_whole_value_and_repeated_line_that_is_lost(
     for body in (b"\0a", b"\0b", b"tea\ntea", b"tea\ntea"):
         await carts.put("twice", body, content_type="text/plain")
     await tab.open("keys/shop/carts/twice")
-    await tab.page.get_by_label("Settle it").fill("tea")
+    await tab.page.get_by_label("Resolve the conflict").fill("tea")
     await tab.click("Store in place of all 4…")
     lost = tab.dialog.get_by_role("listitem")
     await expect(lost).to_contain_text(["2 bytes", "2 bytes", "tea"])

@@ -27,6 +27,9 @@ async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, clust
     await tab.shows("256 partitions with 3 of 3", ".state")
     await expect(tab.page.locator("tbody th")).to_have_text(list(cluster.nodes))
     await expect(tab.page.get_by_role("slider")).to_have_count(3)
+    await tab.click("n2")
+    address = cluster.urls[1].removeprefix("http://")
+    await tab.shows(re.compile(rf"{address}.*Uptime\d.*Free space\d"), ".details")
     await tab.shows("no authentication", "footer")
     await tab.page.get_by_text("seen from").click()
     await tab.page.get_by_role("link", name="open n2").click()
@@ -53,10 +56,11 @@ async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
         with pytest.raises(DynamoError):
             await bucket.get(key, pr=3)
         await tab.shows("1 write waits for n4")
+        await expect(page.get_by_text("Without n4")).to_have_count(0)  # the verdict has said it
 
         await tab.open("ring")
         await page.get_by_label("Bucket/key").fill(f"outage/{key}")
-        await tab.click("Show its way")
+        await tab.click("Locate")
         await tab.shows(f"partition {place['partition']} of 256", ".steps")
         await tab.shows(f"{stand_in} stands in", ".stops")
         await page.get_by_role("link", name="Keys", exact=True).click()
@@ -116,6 +120,4 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await tab.shows("n30 is copying", ".stops")
     await page.get_by_role("slider").press("End")
     await tab.shows("n30 will copy", ".stops")
-    await page.get_by_text("How evenly").click()
-    await tab.click("n9")
-    await expect(page.locator(".cells [class^=node-]")).to_have_count(1)
+    await expect(page.locator(".ring tr:has(path.unreached) th")).to_have_text(["n17 ■ down"])

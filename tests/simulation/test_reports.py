@@ -42,7 +42,7 @@ def test_a_frozen_node_is_slow_then_away_then_back():
         await world.all_well()
         assert (await verdict(world)).tone == "ok"
         history = await world.call("n1", lambda node: node.reports.history())
-        assert [event.text for event in history.events[-2:]] == ["n3 away", "n3 back"]
+        assert [event.text for event in history.events[-2:]] == ["n3 down", "n3 back"]
 
     in_world(1, Options(), scenario)
 

@@ -60,6 +60,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     """What a node says of itself.
 
     Attributes:
+        uptime_s: since its process started; null from version 0.1.0.
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
         requests_s: requests a second in the last minute.
@@ -81,6 +82,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         certificate_is_refused: its new certificate files are not usable.
     """
 
+    uptime_s: int | None = None
     unreached: Sequence[NodeId] = ()
     recent: Counts = Counts()
     requests_s: Amount = 0

@@ -41,7 +41,7 @@ class Journal:
         elif node not in self.away_since_ms:
             self.away_since_ms[node] = self._wall_ms()
             if node in self._met:  # every node is suspected until its first answer
-                self._note(f"{node} away")
+                self._note(f"{node} down")
 
     def _on_placement(self) -> None:
         placement = self._view.ring.placement

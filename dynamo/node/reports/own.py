@@ -44,6 +44,7 @@ class OwnReports:
         self._witnesses = witnesses
         self._recorder = recorder
         self._clock_s = clock_s
+        self._started_s = clock_s()
         self._wall_ms = wall_ms
         self._cluster_ms = cluster_ms
         self._is_serving = is_serving
@@ -55,6 +56,7 @@ class OwnReports:
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry = "certificate_expires_seconds"
         return Vitals(
+            uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counted(60 * RECENT_MIN)[0],
             requests_s=round(minute.requests / minute_s, 2),

@@ -57,6 +57,9 @@ function nameList(noun, where, path, show) {
           names.toSorted(byName).map((name) => h("li", { key: name }, show(name))),
         )
       : firstKey(),
+    noun === "bucket" &&
+      names.length > 0 &&
+      h("p.note", "Choose a bucket to list its keys. A list is work for all nodes."),
     h(
       "div.actions",
       hasMore && count < NAMES_MAX && h("button", { onclick: more }, `More ${field}`),
@@ -83,6 +86,5 @@ function hotKeys() {
         )
       : h("p.note", "No key stands out."),
     without(silent),
-    h("p.note", "Choose a bucket to see its keys. A list is work for all nodes."),
   ]);
 }

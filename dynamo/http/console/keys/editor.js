@@ -113,7 +113,7 @@ function form(target, isConflict, mayWrite) {
     area.setCustomValidity(isAsStored ? "" : mismatch(text, type));
     if (area.reportValidity()) confirmStore(target, { body: text, type, base, isOutdated });
   };
-  const title = isConflict ? "Settle it" : values.length ? "New value" : "Store a value";
+  const title = isConflict ? "Resolve the conflict" : values.length ? "New value" : "Store a value";
   const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
   const note =
     values.length && !base

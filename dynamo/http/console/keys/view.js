@@ -4,7 +4,7 @@ import { answer, askAgain } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
-import { caveat, columns, keyField, sign } from "../lib/widgets.js";
+import { caveat, columns, heading, keyField, sign } from "../lib/widgets.js";
 import { bucketLists } from "./buckets.js";
 import { datatypeOf, datatypeView } from "./datatype.js";
 import { editor } from "./editor.js";
@@ -24,31 +24,34 @@ export function keysView(page) {
     h(
       "section",
       h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
-      key && [
-        h(
-          "p.lead",
-          remarks(key, health),
-          h("a", { href: `#ring/${shortPath(name)}` }, `See its way to partition ${key.partition}`),
-          ".",
-        ),
-        h(
-          "table.stacking",
-          columns(["Node", "As", "Holds", "Version", "Newest write"]),
-          h(
-            "tbody",
-            key.copies.map((copy) => row(copy, health.at_ms)),
-          ),
-        ),
+      key && h("p.lead", remarks(key, health)),
+      key &&
         h(
           "p.note",
-          `As the nodes that answered had it ${duration(performance.now() - entry.receivedMs)} ago. `,
+          `Read ${duration(performance.now() - entry.receivedMs)} ago. `,
           h("button.link", { onclick: reload }, "Look again"),
         ),
-      ],
       caveat(entry),
     ),
     key && (datatypeOf(key) ? datatypeView : editor)(page, key, reload),
+    key && replicas(key, page),
   ];
+}
+
+function replicas({ partition, copies }, { name, health }) {
+  const link = h("a", { href: `#ring/${shortPath(name)}` }, `Partition ${partition} in the ring`);
+  return h(
+    "section",
+    heading("Replicas", link),
+    h(
+      "table.stacking",
+      columns(["Node", "Role", "Holds", "Version", "Newest write"]),
+      h(
+        "tbody",
+        copies.map((copy) => row(copy, health.at_ms)),
+      ),
+    ),
+  );
 }
 
 function headline({ siblings, context, allow_mult }) {
@@ -77,18 +80,18 @@ function remarks({ siblings, copies, context, allow_mult }, health) {
       (context && copy.standing === "missing" && copy.role === "primary"),
   );
   return [
-    !context && "These nodes would hold it. ",
+    !context && "The nodes below would hold it. ",
     siblings.length > 1 && [
       "Clients wrote without having seen each other's writes; ",
       datatypeOf({ siblings })
         ? "a read merges them. "
         : allow_mult
-          ? "all are kept until somebody settles it. "
+          ? "all are kept until a client resolves the conflict. "
           : "in this bucket a read returns only the newest. ",
     ],
     behind.length > 0 &&
-      `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair mends that. `,
-    !behind.length && newest.length > 1 && `The ${newest.length} copies found are equal. `,
+      `${listed(behind)} ${behind.length > 1 ? "are" : "is"} behind; repair will update ${behind.length > 1 ? "them" : "it"}. `,
+    !behind.length && newest.length > 1 && `The ${newest.length} replicas found are equal. `,
     silent.length > 0 && `What is on ${listed(silent)} is not known. `,
     silentOthers.length > 0 &&
       `${listed(silentOthers)} did not answer lately, and may hold a write that is not shown. `,

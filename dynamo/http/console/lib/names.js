@@ -46,18 +46,22 @@ export function fromParts(encoded) {
   return { bucket_type, bucket, key };
 }
 
-/** What a user typed: `bucket/key` as it is, or the encoded path of an object. */
-export function fromField(text) {
+/**
+ * What a user typed: a `label`, or the encoded path of an object. Keys may have slashes, so a label
+ * of three parts begins with a bucket type only if that is among `types`.
+ */
+export function fromField(text, types) {
   const path = /^(?:\/types\/([^/]+))?\/buckets\/([^/]+)\/keys\/([^/]+)$/.exec(
     text.replaceAll("+", " "),
   );
   if (path) return fromParts(path.slice(1).filter(Boolean));
+  const typed = /^([^/]+)\/([^/]+)\/(.+)$/.exec(text);
+  if (types.includes(typed?.[1])) return { bucket_type: typed[1], bucket: typed[2], key: typed[3] };
   const [, bucket, key] = /^([^/]+)\/(.+)$/.exec(text) ?? [];
   return key ? { bucket_type: "default", bucket, key } : null;
 }
 
 export function forField(name) {
-  const needsPath =
-    isTyped(name) || name.bucket.includes("/") || /[\p{Cc}\p{Cs}]/u.test(label(name));
+  const needsPath = parts(name).some((part) => /[/\p{Cc}\p{Cs}]/u.test(part));
   return needsPath ? objectPath(name) : label(name);
 }

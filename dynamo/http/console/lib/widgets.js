@@ -2,10 +2,11 @@
 
 import { h } from "./dom.js";
 import { listed, percent } from "./format.js";
+import { readJson } from "./http.js";
 import { forField, fromField, label, shortPath } from "./names.js";
 
 /** Each tone has a shape as well as a colour. */
-const SHAPES = { ok: "●", warn: "▲", bad: "■" };
+const SHAPES = { ok: "●", warn: "▲", bad: "■", changing: "◐" };
 
 export const sign = (tone, ...text) =>
   h(`span.sign.${tone}`, h("span", { "aria-hidden": "true" }, `${SHAPES[tone]} `), text);
@@ -26,8 +27,20 @@ export const keyLink = (name, text = label(name)) =>
 /** A sentence of the node, in which commands stand between backticks. */
 export const prose = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
 
-export const without = (silent) =>
-  silent.length > 0 && h("p.note", `Without ${listed(silent)}, which did not answer.`);
+/** The state of a node; nothing for a member that is well. */
+export function nodeState({ node, opinion, state }, verdict) {
+  if (state === "removed") return sign("bad", state);
+  if (verdict.away.includes(node)) return sign("bad", "down");
+  if (opinion !== "up") return sign("warn", "suspected");
+  if (Object.hasOwn(verdict.troubles, node)) return sign("warn", verdict.troubles[node]);
+  return state !== "member" && sign("changing", state);
+}
+
+/** Which nodes an answer lacks, apart from those that the page has `named` already. */
+export function without(silent, named = []) {
+  const others = silent.filter((node) => !named.includes(node));
+  return others.length > 0 && h("p.note", `Without ${listed(others)}, which did not answer.`);
+}
 
 export function columns(texts, numbers = []) {
   const cells = (selector, names) => names.map((name) => h(selector, { scope: "col" }, name));
@@ -45,13 +58,19 @@ export function caveat({ data, error }) {
 export const card = (title, entry, show) =>
   h("section", entry.data ? show(entry.data) : h("h2", title), caveat(entry));
 
+async function typeNames() {
+  const { types } = await readJson("/admin/bucket-types").catch(() => ({ types: [] }));
+  return types.filter((type) => type.active).map((type) => type.name);
+}
+
 /** The field for a key; `onSame` is called if it names the key that is shown already. */
 export function keyField(view, name, action, onSame) {
-  const onsubmit = (event) => {
+  const onsubmit = async (event) => {
     event.preventDefault();
     const { find } = event.target.elements;
-    const found = fromField(find.value);
-    find.setCustomValidity(found ? "" : "Write bucket/key, or /types/T/buckets/B/keys/K");
+    if (name && find.value === forField(name)) return onSame();
+    const found = fromField(find.value, find.value.split("/").length > 2 ? await typeNames() : []);
+    find.setCustomValidity(found ? "" : "Write bucket/key, or type/bucket/key");
     if (!find.reportValidity()) return;
     if (name && shortPath(name) === shortPath(found)) onSame();
     else location.hash = `${view}/${shortPath(found)}`;

@@ -7,19 +7,18 @@ import { card, facts, meter, without } from "../lib/widgets.js";
 
 const ROWS_MAX = 6;
 
-export function backlog(health) {
+export function backlog(health, silent) {
   const heard = health.nodes.filter((one) => one.vitals);
-  const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
   // A move has many epochs, and to compare all replicas in each would slow it down.
   const stamp = health.moving.partitions ? "moving" : topology(health);
   return h(
     "div.thirds",
-    h("section", hints(heard), without(silent)),
+    h("section", hints(heard)),
     card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
       repair(data, heard),
     ),
     card("Deleted keys", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>
-      tombstones(data, health.at_ms),
+      tombstones(data, health.at_ms, silent),
     ),
   );
 }
@@ -30,10 +29,7 @@ function hints(nodes) {
   if (!all.length) {
     return [
       h("h2", "No write waits for a node"),
-      h(
-        "p.note",
-        "While a node is away, others keep its writes and hand them over when it is back.",
-      ),
+      h("p.note", "While a node is down, others keep its writes as hints, and deliver them later."),
     ];
   }
   const keepers = nodes
@@ -53,12 +49,12 @@ function hints(nodes) {
         .map(([node, kept]) => [
           h("span", node),
           meter(kept / keepers[0][1]),
-          h("span.num", many(kept, "write")),
+          h("span.num", many(kept, "hint")),
         ]),
     ),
     h(
       "p.note",
-      `Kept by ${many(keepers.length, "node")}: ${size(sum(all, (kept) => kept.bytes))}, `,
+      `Hints on ${many(keepers.length, "node")}: ${size(sum(all, (kept) => kept.bytes))}, `,
       `the oldest for ${oldest}. Writes of one key count once.`,
     ),
   ];
@@ -73,16 +69,12 @@ function repair({ equal, incomplete, different, at_ms }, nodes) {
       ["Not compared with all replicas", number(incomplete)],
       ["Different", number(different)],
       ["Keys repaired since the start", number(sum(nodes, (one) => one.vitals.keys_repaired))],
-      [
-        "Slowest pace allowed for repair",
-        `${number(Math.min(...nodes.map((one) => one.vitals.pacing_rate)))}/s`,
-      ],
     ]),
     h("p.note", `Compared at ${clock(at_ms)} UTC.`),
   ];
 }
 
-function tombstones(each, nowMs) {
+function tombstones(each, nowMs, silent) {
   const reports = Object.values(each).filter(Boolean);
   const owned = sum(reports, (report) => report.owned);
   const held = sum(reports, (report) => report.held);
@@ -110,7 +102,10 @@ function tombstones(each, nowMs) {
       "A deleted key is collected once every node has said that it holds nothing else of it. ",
       "So it cannot come back.",
     ),
-    without(Object.keys(each).filter((node) => !each[node])),
+    without(
+      Object.keys(each).filter((node) => !each[node]),
+      silent,
+    ),
   ];
 }
 

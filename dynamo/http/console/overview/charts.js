@@ -43,12 +43,10 @@ function choose(step) {
   redraw();
 }
 
-export function charts(health) {
+export function charts(health, silent) {
   const entry = answer("/admin/history", { everyS: 15, stamp: topology(health) });
-  return h(
-    "div.thirds",
-    CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history))),
-  );
+  const cards = CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history)));
+  return [h("div.thirds", cards), entry.data && without(entry.data.silent, silent)];
 }
 
 function chart({ title, unit, note, format, lines }, history) {
@@ -123,7 +121,6 @@ function chart({ title, unit, note, format, lines }, history) {
       "p.times",
       [1, 0.5, 0].map((share) => h("span", clock(untilMs - share * spanMs).slice(0, 5))),
     ),
-    without(history.silent),
   ];
 }
 

@@ -1,13 +1,16 @@
 // The table of nodes, those in trouble first.
 
 import { h, redraw } from "../lib/dom.js";
-import { byName, clock, duration, latency, many, rate, size, sum } from "../lib/format.js";
-import { columns, heading, meter, prose, sign } from "../lib/widgets.js";
+import { byName, clock, duration, latency, many, number, rate, size, sum } from "../lib/format.js";
+import { columns, heading, meter, nodeState, prose, sign } from "../lib/widgets.js";
 
 const ROWS_MAX = 12;
 const ROWS_FOLDED = 8;
 
 let showsAll = false;
+
+/** The node whose details are shown. */
+let opened = null;
 
 export function nodeTable(health) {
   const { nodes, verdict } = health;
@@ -32,12 +35,12 @@ export function nodeTable(health) {
     h(
       "table.stacking",
       columns(
-        ["Node", "Zone", "Version", "State"],
-        ["Requests", "Holds replicas of", "Data", "Read p99", "Write p99", "Keeps for others"],
+        ["Node", "Version", "State"],
+        ["Requests", "Holds replicas of", "Data", "Read p99", "Write p99", "Hints"],
       ),
       h(
         "tbody",
-        shown.map((one) => row(one, health)),
+        shown.flatMap((one) => row(one, health)),
       ),
     ),
     health.can_upgrade &&
@@ -63,22 +66,38 @@ function title(up, all) {
 }
 
 function row(one, health) {
-  return h(
-    "tr",
-    { key: one.node },
-    h("th", { scope: "row" }, one.node),
-    h("td.muted.minor", one.zone || "none"),
-    h("td.muted.minor", one.version ?? "unknown"),
-    h("td", state(one, health.verdict)),
-    one.vitals ? figures(one) : h("td.whole", { colspan: 6 }, absence(one, health)),
-  );
+  const { node } = one;
+  const isOpen = opened === node;
+  const onclick = () => {
+    opened = isOpen ? null : node;
+    redraw();
+  };
+  return [
+    h(
+      "tr",
+      { key: node },
+      h("th", { scope: "row" }, h("button.link", { "aria-expanded": `${isOpen}`, onclick }, node)),
+      h("td.muted.minor", one.version ?? "–"),
+      h("td", nodeState(one, health.verdict) || sign("ok", "up")),
+      one.vitals ? figures(one) : h("td.whole", { colspan: 6 }, absence(one, health)),
+    ),
+    isOpen && h("tr.details", h("td.whole", { colspan: 9 }, details(one))),
+  ];
 }
 
-function state({ node, opinion, state }, verdict) {
-  if (verdict.away.includes(node)) return sign("bad", "down");
-  if (opinion !== "up") return sign("warn", "no answer");
-  if (Object.hasOwn(verdict.troubles, node)) return sign("warn", verdict.troubles[node]);
-  return sign("ok", state === "member" ? "up" : state);
+function details({ http, zone, version, vitals }) {
+  const known = Object.entries({
+    Address: http,
+    Zone: zone,
+    Version: version,
+    Uptime: vitals?.uptime_s != null && duration(1000 * vitals.uptime_s),
+    Data: vitals && size(vitals.held_bytes),
+    "Free space": vitals && size(vitals.room_bytes),
+  }).filter(([, value]) => value);
+  return h(
+    "dl",
+    known.map(([name, value]) => h("div", h("dt.muted", name), h("dd", value))),
+  );
 }
 
 function figures({ partitions, vitals }) {
@@ -91,13 +110,7 @@ function figures({ partitions, vitals }) {
     cell("data", `${size(held)} of ${size(held + room)}`, meter(held / (held + room || 1))),
     cell("read p99", p99(latencies.get_p99_ms)),
     cell("write p99", p99(latencies.put_p99_ms)),
-    cell(
-      "keeps",
-      many(
-        sum(vitals.hints, (kept) => kept.hints),
-        "write",
-      ),
-    ),
+    cell("hints", number(sum(vitals.hints, (kept) => kept.hints))),
   ];
 }
 

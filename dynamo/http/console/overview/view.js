@@ -1,17 +1,29 @@
 // Overview: the node's verdict first, then what it follows from.
 
-import { askAgain } from "../lib/answers.js";
+import { answer, askAgain, topology } from "../lib/answers.js";
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { clock, listed, many } from "../lib/format.js";
 import { encode } from "../lib/names.js";
-import { prose, sign } from "../lib/widgets.js";
+import { card, prose, sign } from "../lib/widgets.js";
+import { moveCard } from "../ring/moves.js";
 import { backlog } from "./backlog.js";
 import { charts } from "./charts.js";
 import { nodeTable } from "./nodes.js";
 
 export function overviewView(page) {
-  return [verdictCard(page), nodeTable(page.health), charts(page.health), backlog(page.health)];
+  const { health } = page;
+  const stamp = topology(health);
+  const moving = health.moving.partitions > 0 && answer("/admin/moves", { everyS: 4, stamp });
+  // The verdict says that the figures of these nodes are not known, so no card repeats it.
+  const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
+  return [
+    verdictCard(page),
+    moving && card("Moves", moving, moveCard),
+    nodeTable(health),
+    charts(health, silent),
+    backlog(health, silent),
+  ];
 }
 
 function verdictCard({ health, isOld, mayWrite }) {

@@ -1,23 +1,15 @@
-// Ring: the nodes of each partition, and the way of a key to them.
+// Ring: the nodes of each partition, and those of a key.
 
 import { answer, askAgain, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { byName, many, sum } from "../lib/format.js";
+import { byName, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
-import { card, caveat, columns, heading, keyField, keyLink } from "../lib/widgets.js";
-import { COLOURS, drawing } from "./drawing.js";
+import { card, caveat, heading, keyField, keyLink } from "../lib/widgets.js";
+import { drawing } from "./drawing.js";
 import { moveCard } from "./moves.js";
 
 /** The partition that is pointed at; null for that of the key. */
 let pointed = null;
-
-/** The only node whose partitions are drawn in colour; null for all. */
-let singled = null;
-
-function single(node) {
-  singled = singled === node ? null : node;
-  redraw();
-}
 
 function point(partition) {
   if (pointed === partition) return;
@@ -54,11 +46,10 @@ export function ringView({ health, name }) {
       moving && card("Moves", moving, moveCard),
       h(
         "section",
-        keyField("ring", name, "Show its way", again),
+        keyField("ring", name, "Locate", again),
         key && caveat(key),
-        h("div", { "aria-live": "polite" }, ring && way(ring, name)),
+        h("div", { "aria-live": "polite" }, ring && lookup(ring, name)),
       ),
-      ring && ring.nodes.length > 1 && shares(ring),
     ),
   );
 }
@@ -66,18 +57,13 @@ export function ringView({ health, name }) {
 /** All that is drawn. `focus.stops` are the nodes of the chosen partition, in order. */
 function ringOf(table, health, moves, key) {
   const up = new Set(health.nodes.filter((one) => one.opinion === "up").map((one) => one.node));
-  const nodes = [
-    ...new Set([...table.replicas.flat(), ...health.nodes.map((one) => one.node)]),
-  ].sort(byName);
+  // A removed node keeps its places until others have copied them.
+  const removed = [...new Set(table.replicas.flat())]
+    .filter((node) => !health.nodes.some((one) => one.node === node))
+    .map((node) => ({ node, state: "removed" }));
+  const nodes = [...health.nodes, ...removed].sort((a, b) => byName(a.node, b.node));
   const focus = pointed == null ? key && ofKey(key) : ofPartition(table, pointed, moves);
-  const isFew = nodes.length <= COLOURS;
-  const coloured = isFew ? nodes : (focus?.stops.map((stop) => stop.node) ?? []).slice(0, COLOURS);
-  const colour = (node) =>
-    coloured.includes(node) ? `node-${coloured.indexOf(node)}` : `other-${nodes.indexOf(node) % 2}`;
-  const cellColour = nodes.includes(singled)
-    ? (node) => (node !== singled ? "other-1" : isFew ? colour(node) : "node-7")
-    : colour;
-  return { ...table, nodes, cellColour, up, moves, focus, isFew, colour };
+  return { ...table, nodes, up, moves, focus, verdict: health.verdict };
 }
 
 function ofKey({ partition, hash, copies }) {
@@ -108,12 +94,12 @@ function numbered(stops) {
   }));
 }
 
-function way(ring, name) {
+function lookup(ring, name) {
   if (!ring.focus) {
     return h(
       "p.note",
       "A key is hashed to a number, the number names a partition, and the partition names the nodes. ",
-      "Type a key to see its way.",
+      "Type a key to see which nodes hold it.",
     );
   }
   const { partition, hash, stops } = ring.focus;
@@ -142,7 +128,7 @@ function way(ring, name) {
   );
 }
 
-function stopLine({ node, role, stands_in_for, queued, mark }, { up, colour }) {
+function stopLine({ node, role, stands_in_for, queued, mark }, { up }) {
   const does = {
     "stand-in": ` stands in, and hands over when ${stands_in_for} is back`,
     newcomer: queued ? " will copy the partition" : " is copying the partition",
@@ -150,48 +136,6 @@ function stopLine({ node, role, stands_in_for, queued, mark }, { up, colour }) {
   return h(
     "li",
     h(`span.stop.${role}`, { class: !up.has(node) && "away" }, mark),
-    h(`i.swatch.${colour(node)}`),
     h("span", h("b", node), up.has(node) ? does[role] : " does not answer"),
-  );
-}
-
-function shares({ nodes, replicas, isFew, colour }) {
-  const mean = sum(replicas, (some) => some.length) / nodes.length;
-  const row = (node) => {
-    const all = sum(replicas, (some) => some.includes(node));
-    const off = Math.round((100 * all) / mean - 100);
-    return h(
-      "tr",
-      h(
-        "th",
-        { scope: "row" },
-        isFew && h(`i.swatch.${colour(node)}`),
-        h(
-          "button.link",
-          { "aria-pressed": String(node === singled), onclick: () => single(node) },
-          node,
-        ),
-        node === singled && h("span.muted", " is shown alone"),
-      ),
-      [
-        sum(replicas, (some) => some[0] === node),
-        all,
-        `${off < 0 ? "−" : off > 0 ? "+" : ""}${Math.abs(off)} %`,
-      ].map((cell) => h("td.num", cell)),
-    );
-  };
-  return h(
-    "section",
-    h(
-      "details",
-      { open: isFew },
-      h("summary", h("b", `How evenly ${nodes.length} nodes share`)),
-      h("p.note", "Choose a node to see only its partitions."),
-      h(
-        "table.shares",
-        columns(["Node"], ["Owns", "Replicas", "Off the mean"]),
-        h("tbody", nodes.map(row)),
-      ),
-    ),
   );
 }

@@ -14,15 +14,18 @@ addEventListener("hashchange", () => (held = null));
 
 export function trafficView({ health }) {
   const entry = answer("/admin/traffic", { everyS: 5, stamp: topology(health) });
-  return h(
-    "div.halves",
+  return [
     h("h1.unseen", "Traffic"),
-    card("Hot keys", entry, hotKeys),
-    card("Slow and failed requests", entry, requests),
-  );
+    h(
+      "div.halves",
+      card("Hot keys", entry, hotKeys),
+      card("Slow and failed requests", entry, requests),
+    ),
+    entry.data && without(entry.data.silent),
+  ];
 }
 
-function hotKeys({ hot, requests_s, silent }) {
+function hotKeys({ hot, requests_s }) {
   const total = (key) => key.gets_s + key.puts_s;
   const row = (key) =>
     h(
@@ -42,11 +45,10 @@ function hotKeys({ hot, requests_s, silent }) {
     hot.length > 0 &&
       h("table.hot", columns(["Key"], ["Reads", "Writes"]), h("tbody", hot.map(row))),
     h("p.note", "Hot keys of the last minute, estimated from a sample of the requests."),
-    without(silent),
   ];
 }
 
-function requests({ notable, silent }) {
+function requests({ notable }) {
   const shown = held ?? notable;
   const ontoggle = () => {
     held = document.querySelector(".request[open]") ? shown : null;
@@ -77,6 +79,5 @@ function requests({ notable, silent }) {
       "p.note",
       "The last requests that took 50 ms or more, and the last that failed, stay for an hour.",
     ),
-    without(silent),
   ];
 }
