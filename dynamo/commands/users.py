@@ -218,7 +218,7 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
 
 
 def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path | None) -> None:
-    """Save the password, or print it if it was generated; nothing else goes to standard output."""
+    """Save the password, or print it if it was generated."""
     if save is not None:
         try:
             write_login(save, name, chosen or changed.password or "")
@@ -234,7 +234,7 @@ def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path |
 
 
 def _finish(done: str, changed: UserChanged) -> None:
-    click.echo(done, err=True)
+    click.echo(done, err=changed.password is not None)  # `$(...)` gets only the password
     if changed.unaware:
         click.echo(
             f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"
