@@ -168,7 +168,7 @@ class ClusterConfig:
             keeps the defaults that it was created with.
         stragglers_s_max: seconds after which no request or message has any effect any more.
             Best several times `replica_timeout_s`: a replica that fails a write later than this is
-            not replaced, and gets no hint. Deleted keys are forgotten only after eight times this.
+            not replaced, and gets no hint. Deleted keys are collected only after eight times this.
     """
 
     name: _Name = "dynamo"
@@ -279,7 +279,7 @@ class NodeConfig:
         object_bytes_max: the largest object, in bytes, including its metadata.
         siblings_max: the most siblings of one key; a write that would exceed this is refused.
         siblings_bytes_max: the most bytes of all siblings of one key; a write that would exceed
-            this is refused. Simultaneous writes can exceed it all the same. Nodes then send such a
+            this is refused. Simultaneous writes can exceed it anyway. Nodes then send such a
             key in parts of this size.
         requests_in_flight_max: the most client requests in progress; further ones are refused.
         queue_s_max: the longest that a client request should wait, in seconds. When the node has
@@ -295,7 +295,7 @@ class NodeConfig:
         read_repair: whether a read updates replicas that are behind.
         anti_entropy: whether replicas compare their data and repair differences.
         anti_entropy_interval_s: seconds between comparisons with a peer.
-        tombstone_collection: whether keys that are deleted on all replicas are forgotten.
+        tombstone_collection: whether tombstones that all replicas hold are collected.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
             requests is above this, in milliseconds, or above 1.5 times its value without such work.
         wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The

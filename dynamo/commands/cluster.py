@@ -162,7 +162,7 @@ def abort(urls: list[str]) -> None:
     """Give up the current move.
 
     Partitions that have moved stay where they are, and so do new weights and zones. Copies of dead
-    nodes and for a changed n_val are made all the same.
+    nodes and for a changed n_val are made anyway.
     """
     now = checked(_ask(urls, Client.abort_move), MoveStatus)
     click.echo("the move is given up; `dynamo cluster change` plans to even out the shares")
