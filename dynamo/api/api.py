@@ -87,7 +87,7 @@ class Api:
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
-        self.batches = Batches(self.datatypes, self.admission)
+        self.batches = Batches(self.objects, self.datatypes, self.admission)
         self.databases = Databases(node, self.batches, self.answer_memory)
         self._beat: asyncio.TimerHandle | None = None
 

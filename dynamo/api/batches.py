@@ -2,13 +2,16 @@
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from dynamo.api.admission import Admission
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
+from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.content import Content, Kind, Text
 from dynamo.core.datatypes.operations import Look, Operation, Result, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, Overloaded
@@ -24,7 +27,7 @@ Job: TypeAlias = tuple[Key, Sequence[Operation]]
 """One update of a key, or one read if all its operations are `LOOK`."""
 
 
-class Seen(NamedTuple):
+class Seen(Struct, frozen=True):
     """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
 
     found: Content | None
@@ -41,7 +44,8 @@ Done: TypeAlias = Sequence[Outcome] | DynamoError
 class Batches:
     """Runs batches of jobs. Each key at work counts as one request for admission."""
 
-    def __init__(self, datatypes: Datatypes, admission: Admission) -> None:
+    def __init__(self, objects: Objects, datatypes: Datatypes, admission: Admission) -> None:
+        self._objects = objects
         self._datatypes = datatypes
         self._admission = admission
         self._clock_s = asyncio.get_running_loop().time
@@ -59,52 +63,52 @@ class Batches:
         admission, deadline_s = self._admission, self._clock_s() + timeout_s
         if admission.is_closed:
             return [Overloaded("this node has too many requests in flight")] * len(jobs)
+        if len(jobs) == 1:
+            return [await self._run(*jobs[0], timeout_s, memory)]
         places: dict[Key, list[int]] = {}
         for place, (key, _) in enumerate(jobs):
             places.setdefault(key, []).append(place)
         done: list[Done] = [()] * len(jobs)
         lanes = iter(places.values())  # each worker takes the next one
 
-        async def work() -> None:
-            for lane in lanes:
+        async def work(*, is_first: bool) -> None:
+            for lane in lanes if is_first or not admission.is_closed else ():
                 for place in lane:
-                    admission.begin()
-                    try:
-                        done[place] = await self._run(*jobs[place], deadline_s, memory)
-                    except DynamoError as error:
-                        done[place] = error.with_traceback(None)  # whose frames hold the value
-                    finally:
-                        admission.end()
+                    done[place] = await self._run(
+                        *jobs[place], deadline_s - self._clock_s(), memory
+                    )
 
-        async def work_if_admitted() -> None:
-            if not admission.is_closed:
-                await work()
-
-        if len(places) == 1:
-            await work()
-            return done
         async with asyncio.TaskGroup() as group:
             for _ in range(min(len(places), AT_ONCE_MAX) - 1):
-                group.create_task(work_if_admitted())
-            await work()
+                group.create_task(work(is_first=False))
+            await work(is_first=True)
         return done
 
     async def _run(
         self,
         key: Key,
         operations: Sequence[Operation],
-        deadline_s: float,
+        timeout_s: float,
         memory: AnswerMemory | None,
-    ) -> Sequence[Outcome]:
-        timeout_s = deadline_s - self._clock_s()
+    ) -> Done:
         if timeout_s <= 0:
-            raise DeadlineExceeded(definite=True)
-        if is_read(operations):
-            content = (await self._datatypes.read(key, NO_OPTIONS, timeout_s)).content
+            return DeadlineExceeded(definite=True)
+        self._admission.begin()
+        try:
+            if not is_read(operations):
+                return await self._update(key, Update(tuple(operations)), timeout_s, memory)
+            content = await self._objects.content(key, timeout_s)
             if memory is not None and content is not None:
                 memory.add(_size_bytes(content))
             return [Seen(content)] * len(operations)
-        update = Update(tuple(operations))
+        except DynamoError as error:
+            return error.with_traceback(None)  # whose frames hold the value
+        finally:
+            self._admission.end()
+
+    async def _update(
+        self, key: Key, update: Update, timeout_s: float, memory: AnswerMemory | None
+    ) -> list[Result]:
         results = await self._datatypes.update(key, update, NO_OPTIONS, timeout_s)
         if memory is not None and (size_bytes := sum([len(one.packed) for one in results])):
             try:
@@ -139,6 +143,6 @@ def failure_of(jobs: Sequence[Job], done: Sequence[Done]) -> DynamoError | None:
 
 def _size_bytes(content: Content) -> int:
     if content.kind is Kind.STRING:
-        return len(content.root.text)
+        return sum([len(entry.text) for entry in content.root.entries if type(entry) is Text])
     children = content.root.children
     return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in children.items()])

@@ -18,6 +18,8 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.ids import Key
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context
@@ -137,6 +139,28 @@ class Objects:
             self._counters.read_misses += 1
             self._counters.read_expired += view.expired > 0
         return view
+
+    async def content(self, key: Key, timeout_s: float) -> Content | None:
+        """What a key holds as a data type. As `get`, but without the cost of a view and context."""
+        quorum = self._properties(key.bucket_type, key.bucket).read_quorum()
+        if self._large.expects(key):
+            try:
+                async with asyncio.timeout(timeout_s), self._large.turn():
+                    state = await self._coordinator.get(key, quorum, timeout_s=timeout_s)
+            except TimeoutError:  # the wait for the turn counts too
+                raise DeadlineExceeded(definite=True) from None
+        else:
+            state = await self._coordinator.get(key, quorum, timeout_s=timeout_s)
+        values = values_of(state)
+        content = content_of(values, self._cluster_ms())
+        if values and len(values[0].body) > VALUE_BYTES:
+            self._large.note(key)
+        if content is not None:
+            self._counters.read_hits += 1
+        else:
+            self._counters.read_misses += 1
+            self._counters.read_expired += not all(value.deleted for value in values)
+        return content
 
     async def require(
         self,

@@ -13,6 +13,11 @@ from dynamo.resp.replies import Failure, Reply
 
 async def run(client: Client, plans: Sequence[Plan]) -> list[Reply]:
     """The reply to each plan. The steps of a plan for one key are one update."""
+    if len(plans) == len(plans[0].steps) == 1:  # most batches
+        ((key, operation),) = plans[0].steps
+        job = key, (operation,)
+        done = await client.api.batches.run((job,), TIMEOUT_S, client.memory)
+        return [_reply(client, plans[0], (job,), done)]
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
     done = await client.api.batches.run(jobs, TIMEOUT_S, client.memory) if jobs else []
@@ -55,7 +60,7 @@ def _jobs(plan: Plan) -> list[Job]:
 
 
 def _reply(client: Client, plan: Plan, jobs: Sequence[Job], done: Sequence[Done]) -> Reply:
-    if len(done) == 1 and not isinstance(done[0], DynamoError):  # most commands
+    if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := failure_of(jobs, done)) is not None:
         return failure(client, error)

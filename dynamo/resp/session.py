@@ -61,6 +61,7 @@ class Session:
         self.is_stopping = False
         self._client = client
         self._logins = client.api.logins
+        self._checks_logins = self._logins.applies_to(())
         self._parser = Parser()
         self.feed = self._parser.feed
         self._limits = Limits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
@@ -111,9 +112,9 @@ class Session:
             except (Failure, DynamoError) as error:
                 batch.append(ready(plans.failure(client, error)))
                 self._abort(command)
-            if client.is_leaving:
+            if client.is_leaving or not self._parser.has_input:
                 break
-        return self._encoded(await plans.run(client, batch), batch)
+        return self._encoded(await plans.run(client, batch) if batch else (), batch)
 
     def _next(self) -> Words | None:
         if (words := self._put_back) is not None:
@@ -143,6 +144,8 @@ class Session:
             needs = sorted(self._transaction.needs)
         if needs and not self.awaits_login:
             client.api.databases.require_usable()
+        if not self._checks_logins:
+            return None
         scope = _ALL_DATABASES if command.is_for_all else client.database
         return self._logins.check(client.credentials, client.origin, needs, scope)
 

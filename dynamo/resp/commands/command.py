@@ -2,7 +2,9 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.api import Api
@@ -11,7 +13,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.api.logins import Credentials, Origin
 from dynamo.core.datatypes.content import Kind, Node, parse_number
 from dynamo.core.datatypes.operations import Operation, Refusal
-from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
 from dynamo.resp.replies import Failure, Reply
 
 TIMEOUT_S: Final = 4.0
@@ -49,11 +51,12 @@ class Client:
             BadRequest: the name is empty or too long.
         """
         key = Key(*self.database, name)
-        encode_key(key)
+        if not 0 < len(name) <= KEY_BYTES_MAX:
+            encode_key(key)  # raises, before any other key of the command is written
         return key
 
 
-class Plan(NamedTuple):
+class Plan(Struct, frozen=True):
     """A command as operations on keys, which a pipeline or a MULTI can run with those of others.
 
     Attributes:
