@@ -87,13 +87,19 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
     """The context that covers as many expired values as possible, and nothing else that is live.
 
+    Those of a data type are left out: they still say which entries of their siblings are removed.
+
     Raises:
         CodecError: a stored value is malformed.
     """
     if not any(is_of_level_2(value) for _, live in state.entries.values() for value in live):
         return {}
     now_ms = cluster_ms()
-    expired = {dot for dot, value in values_of(state) if value.has_expired(now_ms)}
+    expired = {
+        dot
+        for dot, value in values_of(state)
+        if value.has_expired(now_ms) and not value.datatype_state
+    }
     covered: dict[Actor, int] = {}
     for actor, (counter, live) in state.entries.items():
         oldest = counter - len(live) + 1

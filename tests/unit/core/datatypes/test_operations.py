@@ -27,6 +27,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.updates import MEMBERS_MAX, state_after_update
 from dynamo.core.datatypes.versions import unpack_content
+from dynamo.core.expiry import expired_dots
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
@@ -259,3 +260,14 @@ def test_the_delete_of_an_expired_key_holds_against_a_touch_and_a_slower_clock()
     deleted = deleting.state
     deleting.run(Delete())
     assert deleting.state is deleted
+
+
+def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
+    removing = Copy()
+    removing.run(Add(SET, (b"removed", b"kept")))
+    adding = Copy(b"b", removing.state)
+    removing.run(Remove(SET, (b"removed",)), Touch(NOW_MS + 1))
+    adding.run(Add(SET, (b"new",)))
+    state = removing.merged(adding).state
+    state = state.supersede(expired_dots(state, lambda: NOW_MS + 1))
+    assert content_of(values_of(state), NOW_MS + 1).value == [b"kept", b"new"]
