@@ -80,6 +80,7 @@ class Datatypes:
         One node orders all such updates of a key while it can be reached, so that two clients do
         not get the same result. The bucket's TTL is not applied.
         """
+        self._node.view.require_level(2, "a data type")
         quorums = _quorums(self._properties(key.bucket_type, key.bucket), asked)
         applied = await self._node.coordinator.update(
             key, update, *quorums, timeout_s=timeout_s, is_ordered=True
