@@ -27,6 +27,8 @@ STALL_S_MAX = 60.0
 LINGER_S: Final = 2.0
 """How long input is dropped after the last reply. A close with unread input could destroy that."""
 
+_PIECE_BYTES: Final = 64 * 1024  # TLS keeps a buffer as large as its largest write
+
 _TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 _NO_ROOM: Final = b"-TRYAGAIN the command had no effect: too much input waits at this node\r\n"
 _BROKEN: Final = b"-ERR outcome unknown: internal error\r\n"
@@ -158,14 +160,16 @@ class Connection(asyncio.Protocol):
     async def _answer(self, session: Session) -> None:
         """Run one batch, and wait until the client takes its replies."""
         before = session.commands
-        self._send(await session.answer())
+        replies = await session.answer()
         self._totals.commands += session.commands - before
         if session.commands > before and not (session.is_in_multi or session.awaits_login):
             self._set_timer(None)
-        if self._is_blocked and session.awaits_login:
-            self.abort()
-        while self._is_blocked:
-            await self._wait(session)
+        for start in range(0, len(replies), _PIECE_BYTES):
+            self._send(replies[start : start + _PIECE_BYTES])
+            if self._is_blocked and session.awaits_login:
+                self.abort()
+            while self._is_blocked:
+                await self._wait(session)
         if session.has_input:
             self._regulate(session)
             await asyncio.sleep(0)  # commands without keys never let other clients in
@@ -224,10 +228,11 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport.is_closing():
             return
-        self._set_timer(STALL_S_MAX if transport.get_write_buffer_size() else LINGER_S)
         if self._has_ended or self._clients.is_stopped or not transport.can_write_eof():
+            self._set_timer(STALL_S_MAX)
             transport.close()
         else:
+            self._set_timer(STALL_S_MAX if transport.get_write_buffer_size() else LINGER_S)
             self._read(True)
             with suppress(OSError):  # the client has gone
                 transport.write_eof()

@@ -1,0 +1,26 @@
+"""`dynamo up` opens the Redis ports that are free."""
+
+import signal
+import socket
+
+import pytest
+
+from dynamo.local.cluster import REDIS_PORT_OFFSET
+from tests.cluster.harness import dynamo, free_base_port, is_free
+from tests.unit.resp.talk import connected
+
+pytestmark = pytest.mark.cluster
+
+
+async def test_a_node_whose_redis_port_is_taken_starts_without_it(tmp_path):
+    bases = (free_base_port(2) for _ in range(10))
+    base = next(one for one in bases if all(is_free(one + REDIS_PORT_OFFSET + i) for i in (0, 1)))
+    taken, free = base + REDIS_PORT_OFFSET, base + REDIS_PORT_OFFSET + 1
+    with socket.create_server(("127.0.0.1", taken)):
+        async with dynamo("up", "--nodes", 2, "--base-port", base, "--data-dir", tmp_path) as up:
+            await up.says(f"redis-cli -p {free} ")
+            await up.says(f"n1 serves no Redis clients: port {taken} ")
+            async with connected(free) as talk:
+                assert await talk.pipeline(("SET", "k", 1, "NX"), ("INCR", "k")) == ["OK", 2]
+            assert "redis_port" not in (tmp_path / "n1" / "node.toml").read_text()
+            assert await up.ends(signal.SIGTERM) == 0
