@@ -29,7 +29,7 @@ export function banner({ health, name }, views, current) {
       h(
         "a.warning",
         { href: "#overview" },
-        sign(tone, away.length ? `${listed(away)} away` : meaning),
+        sign(tone, away.length ? `${listed(away)} down` : meaning),
       ),
     h(
       "details.seen-from",
