@@ -67,11 +67,11 @@ async def test_the_commands_that_a_secure_trial_prints_work_and_show_no_password
 
 @pytest.mark.linux
 async def test_a_large_answer_over_tls_reaches_a_slow_client_whole_and_leaves_no_buffer(tmp_path):
-    value = os.urandom(4_000_000)
+    value = os.urandom(8_000_000)  # more than the buffers of the system take
 
     def fetched(pause_s, more=""):
         plain = socket.socket()
-        plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096 if pause_s else 2**18)
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2**16)
         plain.settimeout(30)
         plain.connect(("127.0.0.1", node.config.http_port))
         connection = login.tls.wrap_socket(plain, server_hostname="localhost")
@@ -92,9 +92,9 @@ async def test_a_large_answer_over_tls_reaches_a_slow_client_whole_and_leaves_no
         try:
             assert await asyncio.to_thread(fetched, 1.5, "Connection: close\r\n") == value
             before_bytes = rss_bytes(node.pid)
-            for _ in range(20):
+            for _ in range(10):
                 assert await asyncio.to_thread(fetched, 0) == value
-            assert rss_bytes(node.pid) - before_bytes < 10 * len(value)
+            assert rss_bytes(node.pid) - before_bytes < 5 * len(value)
         finally:
             for connection in connections:
                 connection.close()
