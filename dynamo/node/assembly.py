@@ -144,7 +144,12 @@ class Assembly(ABC):
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
         self._marks = Marks(
-            self.view, engine, lineage, started, lambda *request: self.dispatch.send(*request)
+            self.view,
+            engine,
+            lineage,
+            started,
+            lambda *request: self.dispatch.send(*request),
+            is_accepted=lambda: self._restore.is_accepted,
         )
         self.gate = Gate(
             self.view,

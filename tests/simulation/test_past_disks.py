@@ -17,6 +17,7 @@ from tests.simulation.support.accidents import restore, shut_out, snapshot_of
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders
 from tests.simulation.support.reshaping import changed
+from tests.simulation.support.restoring import backed_up, put_back
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import remove, split
 from tests.simulation.support.world import Options, until
@@ -203,6 +204,38 @@ def test_snapshots_of_all_nodes_at_different_instants_serve_once_they_are_detach
         assert await values(world, "n1") == {"secret"}
 
     in_world(1, THREE, scenario)
+
+
+def test_a_restored_cluster_refuses_a_single_backup_from_before_the_restore():
+    async def scenario(world):
+        await filled(world)
+        sunday = backed_up(world, world.names)
+        await asyncio.sleep(4)
+        monday = backed_up(world, ["n3"])
+        put_back(world, sunday)
+        await world.start_all()
+        await delete_for_good(world)
+        put_back(world, monday)
+        assert await is_refused(world, "n3")
+        assert world.machines["n1"].serving
+        assert not await values(world, "n1")
+
+    in_world(1, THREE, scenario)
+
+
+def test_a_backup_that_was_too_old_can_be_replaced_by_the_right_one():
+    async def scenario(world):
+        await filled(world)
+        sunday = backed_up(world, ["n3"])
+        await asyncio.sleep(4)
+        monday = backed_up(world, world.names)
+        put_back(world, monday | sunday)
+        await asyncio.gather(*map(world.start, world.names))
+        await asyncio.sleep(4)
+        put_back(world, {"n3": monday["n3"]})
+        await world.start_all()
+
+    in_world(1, THREE, scenario, excused=["a task failed"])
 
 
 @pytest.mark.parametrize("trouble", ["a full disk", "an earlier release"])

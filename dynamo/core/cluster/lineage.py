@@ -24,7 +24,8 @@ Detached clones
 `dynamo detach` gives a directory a new id, and keeps the ids of its originals. Its node forgets the
 marks of all others, so that any set of detached directories is accepted as one cluster. It does not
 talk to nodes that remember it by an original. Originals refuse it too, and every node that has
-heard of them only through it.
+heard of them only through it. Nor does it enter a cluster in which its node has run on another
+copy.
 """
 
 from collections.abc import Collection, Mapping

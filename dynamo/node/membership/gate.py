@@ -214,7 +214,7 @@ class Gate(Part):
         if relation is Relation.STRANGERS:
             # A node without an identity has nothing to lose by believing a hello.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
-        if is_replaced(mine, theirs) or any(map(self._marks.lineage.is_behind, theirs.your_marks)):
+        if is_replaced(mine, theirs) or self._is_behind(theirs):
             refusal = f"{peer} knows {me} by newer data than {me} has"
             if is_answer:
                 self._shut_out(f"{refusal}, so the data here is older, or a clone")
@@ -235,6 +235,14 @@ class Gate(Part):
         if mine.disk and mine.disk == theirs.your_disk and self._has_run_elsewhere(theirs):
             self._refill.disk_was_lost()
         return ""
+
+    def _is_behind(self, theirs: Standing) -> bool:
+        """Also a detached copy that comes alone, into a cluster that has run on other copies."""
+        lineage = self._marks.lineage
+        has_met_nobody = bool(lineage.originals) and not self._marks.seen
+        if has_met_nobody and any(map(lineage.is_other, theirs.your_marks[1:])):
+            return True
+        return any(map(lineage.is_behind, theirs.your_marks))
 
     def _has_run_elsewhere(self, theirs: Standing) -> bool:
         """On a disk that was never listed: it may have taken writes, but nothing was collected."""

@@ -5,7 +5,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -36,14 +36,23 @@ class Marks(Part):
     """
 
     def __init__(
-        self, view: ClusterView, engine: Engine, store: LineageStore, lineage: Lineage, send: Send
+        self,
+        view: ClusterView,
+        engine: Engine,
+        store: LineageStore,
+        lineage: Lineage,
+        send: Send,
+        *,
+        is_accepted: Callable[[], bool],
     ) -> None:
+        """No mark is shown of a backup that is not accepted, so that the right one can follow."""
         self.lineage = lineage
         self.seen = dict(lineage.seen)
         self._view = view
         self._engine = engine
         self._store = store
         self._send = send
+        self._is_accepted = is_accepted
         self._batches = 0
         self._shown: dict[NodeId, Mark] = {}
         view.on_return.append(self._shown.clear)  # it may have restarted before it stored the mark
@@ -70,7 +79,7 @@ class Marks(Part):
             await self._tick()
         mark = self.lineage.mark
         for node in sorted(self._view.reachable - {self._view.me}):
-            if self._shown.get(node) != mark:
+            if self._shown.get(node) != mark and self._is_accepted():
                 self._send(node, ShowMark(*mark), TICK_S, partial(self._was_shown, mark))
 
     async def _tick(self) -> None:
