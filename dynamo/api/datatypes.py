@@ -9,7 +9,15 @@ from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
-from dynamo.core.datatypes.operations import Look, Refusal, Result, Touch, Update
+from dynamo.core.datatypes.operations import (
+    Look,
+    Operation,
+    Refusal,
+    Result,
+    SetText,
+    Touch,
+    Update,
+)
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
@@ -78,12 +86,15 @@ class Datatypes:
         """Apply operations, and tell the result of each.
 
         One node orders all such updates of a key while it can be reached, so that two clients do
-        not get the same result. The bucket's TTL is not applied.
+        not get the same result. An update that only overwrites has no such result, so any primary
+        takes it if the next update is sure to read it. The bucket's TTL is not applied.
         """
         self._node.view.require_level(2, "a data type")
-        quorums = _quorums(self._properties(key.bucket_type, key.bucket), asked)
+        read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
+        is_read_next = not write.sloppy and read.r + write.needed > write.n
+        is_ordered = not (is_read_next and all(map(_only_overwrites, update.operations)))
         applied = await self._node.coordinator.update(
-            key, update, *quorums, timeout_s=timeout_s, is_ordered=True
+            key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
         )
         return applied.results
 
@@ -156,6 +167,12 @@ def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum,
     if asked.pr is None and read.pr > write.pw:
         read = replace(read, pr=write.pw)
     return read, write
+
+
+def _only_overwrites(operation: Operation) -> bool:
+    return type(operation) is SetText and not (
+        operation.only_if or operation.keeps_expiry or operation.returns_old
+    )
 
 
 def _raise_refusal(applied: Applied) -> None:
