@@ -5,6 +5,7 @@
     <!-- shows -->                what it prints; `...` on a line of its own stands for any
                                   lines, within a line for a part of it
     <!-- shows, parts in any order -->    lines that it prints, among others
+    <!-- not run: REASON -->      a block of shell that no test can run
 
 Each page has a fresh cluster of its own, and its blocks are run in their order. They find the
 cluster's data in `dynamo-data`, as after `dynamo up`.
@@ -143,6 +144,13 @@ def test_every_block_to_try_is_found_and_says_what_it_prints(page: Path) -> None
     trials = _trials(page)
     assert len(trials) == len(re.findall(r"^<!-- try\b(?! in the lab)", page.read_text(), re.M))
     assert [trial.commands for trial in trials if trial.shown is None] == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_every_block_of_shell_is_tried_or_says_why_not(page: Path) -> None:
+    marks = re.findall(r"^(.*)\n```(?:sh|console)$", page.read_text(), re.M)
+    known = ("<!-- try", "<!-- not run: ", "<!-- test command")
+    assert [mark for mark in marks if not mark.startswith(known)] == []
 
 
 def test_the_readme_and_several_pages_have_blocks_to_try() -> None:
