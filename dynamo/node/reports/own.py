@@ -54,7 +54,7 @@ class OwnReports:
         recorder, trees = self._recorder, self._stores.trees
         minute, minute_s = recorder.counted(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
-        expiry = "certificate_expires_seconds"
+        expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
         return Vitals(
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
@@ -78,7 +78,7 @@ class OwnReports:
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
             is_unprotected=bool(recorder.read("unprotected")),
             certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
-            certificate_is_refused=bool(recorder.read("certificate_files_refused")),
+            certificate_is_refused=recorder.has(refused) and bool(recorder.read(refused)),
         )
 
     def duplicates(self) -> Mapping[NodeId, str]:

@@ -61,6 +61,7 @@ class Orphans(Part):
         self._counters = counters
         self._call_timeout_s = call_timeout_s
         self._clock_s = clock_s
+        self._dropping: set[int] = set()  # its trees are ahead of the disk until the commit
         self._refusal = ""
         self._aged_epoch = 1
         self._ageing: deque[tuple[float, int]] = deque()  # until when, and which epoch
@@ -81,7 +82,7 @@ class Orphans(Part):
             Gauge(
                 "orphan_partitions",
                 "partitions with keys that belong to other nodes and are not dropped yet",
-                lambda: len({partition for partition, _ in self.found()}),
+                lambda: len({partition for partition, _ in self.found()} | self._dropping),
             )
         ]
 
@@ -147,7 +148,11 @@ class Orphans(Part):
                     # If the commit fails, the key is found again.
                     is_dropped = self._objects.forget(key, state, lambda _error: None)
                     self._counters.orphans_handed_over += is_dropped
-            await committed(self._trees.barrier)
+            self._dropping.add(partition)
+            try:
+                await committed(self._trees.barrier)
+            finally:
+                self._dropping.clear()
 
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]

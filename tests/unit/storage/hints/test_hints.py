@@ -8,7 +8,15 @@ import pytest
 
 from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_bucket, encode_key
-from dynamo.errors import BadRequest, CodecError, CommitFailed, HintsFull, Overloaded, StorageError
+from dynamo.errors import (
+    BadRequest,
+    CodecError,
+    CommitFailed,
+    HintsFull,
+    NoRoom,
+    Overloaded,
+    StorageError,
+)
 from dynamo.storage.engine import Delete, Table
 from dynamo.storage.hints.hint_format import HintCounts, hint_place, row_place
 from dynamo.storage.hints.hint_room import TARGETS_MAX
@@ -192,7 +200,7 @@ async def test_hints_on_their_way_count_among_the_nodes_they_are_for():
     with pytest.raises(HintsFull):
         opened.begin_merge(NodeId("other"), K, state(A, b"1"))
     tolds.append(opened.begin_merge(NodeId("n0"), K, state(B, b"2")))
-    assert {type(await told.error()) for told in tolds} == {CommitFailed}
+    assert {type(await told.error()) for told in tolds} == {NoRoom}
     await opened.merge(NodeId("other"), K, state(A, b"1"))
 
 
@@ -509,7 +517,7 @@ async def test_a_hint_that_does_not_fit_on_the_disk_fails_no_others():
     names = [key(b"1"), large, key(b"2")]
     tolds = [opened.begin_merge(N1, name, state(B, b"y")) for name in names]
     errors = [await told.error() for told in tolds]
-    assert [type(error) for error in errors] == [type(None), CommitFailed, type(None)]
+    assert [type(error) for error in errors] == [type(None), NoRoom, type(None)]
 
 
 async def test_a_hint_goes_undelivered_unless_more_has_come_to_it():
