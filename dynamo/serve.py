@@ -195,9 +195,9 @@ async def _run(
         call_at_end_of_input(orphaned)
     try:
         async with _serving(settings, directory, certificates) as node:
-            config = settings.node
+            config, scheme = settings.node, "https" if certificates else "http"
             say(
-                f"node {config.node_id} serves HTTP on http://{config.http_address},"
+                f"node {config.node_id} serves HTTP on {scheme}://{config.http_address},"
                 f" peers on {config.rpc_address}"
                 + (f", Redis on {config.redis_address}" if config.redis_port else "")
             )

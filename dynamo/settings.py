@@ -49,6 +49,9 @@ OWN: Final = (
     "peer_addresses",
 )
 
+# Release 0.1.0 refuses a file with one of these, so they are written only if they are set.
+_NEWER: Final = ("redis_port", "logins", "certs_dir", "peer_tls", "http_cert")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
@@ -104,10 +107,11 @@ def write(settings: Settings, path: Path) -> None:
     lines: list[str] = []
     for title, table in (("cluster", settings.cluster), ("node", settings.node)):
         lines.append(f"[{title}]")
-        values = {f.name: getattr(table, f.name) for f in fields(table)}
-        if values.get("redis_port") == 0:  # release 0.1.0 refuses a setting that it does not know
-            del values["redis_port"]
-        lines += [f"{name} = {_toml(value)}" for name, value in values.items()]
+        lines += [
+            f"{f.name} = {_toml(getattr(table, f.name))}"
+            for f in fields(table)
+            if f.name not in _NEWER or getattr(table, f.name) != f.default
+        ]
         lines.append("")
     replace_file(path, "\n".join(lines))
 
