@@ -126,6 +126,7 @@ RESPONSES: Final[Mapping[str, Json]] = {
         TEXT_BODY,
     ),
     "NotLoggedIn": answer("The user or the password is missing or wrong.", TEXT_BODY),
+    "UriTooLong": answer("Path and query are too long.", TEXT_BODY),
     "NeedsTls": answer("Logins from other machines need HTTPS.", TEXT_BODY),
     "TooManyRequests": answer(
         "The user's rate limit is reached, or too many passwords were wrong.",

@@ -35,6 +35,7 @@ _SHOWING: Final = {
 
 _REFUSED: Final[Answers] = {
     "401": shared("NotLoggedIn"),
+    "414": shared("UriTooLong"),
     "426": shared("NeedsTls"),
     "429": shared("TooManyRequests"),
 }
