@@ -13,7 +13,7 @@ from jsonschema_rs import validator_for
 from schemathesis import Case, CheckContext, HookContext, Response
 
 NAMES = {
-    "bucket_type": ["default", "multi", "lww", "strict"],
+    "bucket_type": ["default", "multi", "lww", "every"],
     "bucket": ["carts", "a b", "ünï/cödé"],
     "key": ["alice", "bob", "%"],
 }
