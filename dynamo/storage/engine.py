@@ -142,6 +142,18 @@ class Engine(Protocol):
         """
         ...
 
+    def prefetch_range(
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int,
+        on_done: Callable[[], None],
+    ) -> None:
+        """As `prefetch`, for a `scan` with these arguments."""
+        ...
+
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         """Store `batch` atomically and durably, then call `on_commit`.
 

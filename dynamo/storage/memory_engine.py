@@ -185,6 +185,17 @@ class MemoryEngine:
     ) -> None:
         on_done()
 
+    def prefetch_range(
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int,
+        on_done: Callable[[], None],
+    ) -> None:
+        on_done()
+
     def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
         self._queue.add(batch, on_commit)

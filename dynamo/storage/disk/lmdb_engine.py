@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
@@ -112,6 +113,21 @@ class LmdbEngine:
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
+        self._prefetch(partial(self._lmdb.touch, table, keys, bytes_max), on_done)
+
+    def prefetch_range(
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int,
+        on_done: Callable[[], None],
+    ) -> None:
+        touch = partial(self._lmdb.touch_range, table, start, stop, limit, bytes_max)
+        self._prefetch(touch, on_done)
+
+    def _prefetch(self, touch: Callable[[], None], on_done: Callable[[], None]) -> None:
         if self._is_closing or self._prefetches >= _PREFETCHES_MAX:
             on_done()
             return
@@ -121,8 +137,7 @@ class LmdbEngine:
             on_done()
 
         self._prefetches += 1
-        reading = self._loop.run_in_executor(self._reader, self._lmdb.touch, table, keys, bytes_max)
-        reading.add_done_callback(ended)
+        self._loop.run_in_executor(self._reader, touch).add_done_callback(ended)
 
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"

@@ -7,7 +7,7 @@ reusing pages that are freed later. Beside the tables the store keeps the mark o
 import errno
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -126,6 +126,19 @@ class LmdbStore:
         with suppress(lmdb.Error), self._env.begin(self._tables[table], buffers=True) as reading:
             for key in keys:
                 if (bytes_max := bytes_max - len(reading.get(key) or b"")) < 0:
+                    return
+
+    def touch_range(
+        self, table: Table, start: bytes, stop: bytes | None, limit: int, bytes_max: int
+    ) -> None:
+        """As `touch`, for the first pairs with start <= key < stop (None: to the end)."""
+        with suppress(lmdb.Error), self._env.begin(self._tables[table], buffers=True) as reading:
+            cursor = reading.cursor()
+            keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
+            for key in islice(keys, limit):
+                if stop is not None and bytes(key) >= stop:
+                    return
+                if (bytes_max := bytes_max - len(cursor.value())) < 0:
                     return
 
     @contextmanager

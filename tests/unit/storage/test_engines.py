@@ -55,6 +55,14 @@ async def test_every_prefetch_ends_however_many_there_are_and_whatever_they_name
     assert engine.get(OBJECTS, b"k") == b"1"
 
 
+@pytest.mark.parametrize(("start", "stop"), [(b"", None), (b"a", b"k"), (b"z", None)])
+async def test_the_prefetch_of_any_range_ends(engine, start, stop):
+    await committed(engine, Put(OBJECTS, b"k", b"1"))
+    end = asyncio.Event()
+    engine.prefetch_range(OBJECTS, start, stop, 10, 100, end.set)
+    await asyncio.wait_for(end.wait(), 30)
+
+
 async def test_operations_of_a_batch_are_done_in_order(engine):
     await committed(
         engine,
