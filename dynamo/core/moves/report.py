@@ -37,6 +37,7 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
 
     node: NodeId
     zone: str
+    machine: str = ""
     weight: int
     state: State
     copies_now: int

@@ -22,6 +22,7 @@ class Member(Struct, frozen=True, kw_only=True):
         rpc: where its peers reach it.
         http: where it serves HTTP.
         zone: replicas of a key are spread over zones.
+        machine: the one that it shares with other nodes; empty if it is a machine by itself.
         weight: its share of the data, relative to the weights of others.
         tokens: the number of partitions that it owns.
         phi: how certain the asked node is that it is down (phi-accrual).
@@ -34,6 +35,7 @@ class Member(Struct, frozen=True, kw_only=True):
     rpc: str
     http: str
     zone: str
+    machine: str = ""
     weight: Whole = 1
     tokens: Whole
     opinion: OpinionName

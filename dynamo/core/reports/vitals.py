@@ -118,6 +118,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     Attributes:
         state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
             copies more, `leaving`, or just `member`.
+        machine: the one that it shares with other nodes; empty if it is a machine by itself.
         partitions: of how many it serves a replica.
         away_since_ms: since when the asked node has not reached it.
         answer_ms: the shortest time that it took to answer lately.
@@ -130,6 +131,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     state: State = "member"
     opinion: str = "up"
     zone: str = ""
+    machine: str = ""
     http: str = ""
     partitions: int = 0
     away_since_ms: int | None = None
