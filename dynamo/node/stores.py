@@ -127,7 +127,11 @@ class Stores(Part):
             Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
             Count("records_mended", "damaged records that were replaced", lambda: objects.mended),
             Count("commits", "flushes to the disk", lambda: engine.commit_counts.groups),
-            Count("commit_writes", "writes stored on disk", lambda: engine.commit_counts.batches),
+            Count(
+                "commit_writes",
+                "writes and pages of writes on disk",
+                lambda: engine.commit_counts.batches,
+            ),
             Count(
                 "commit_bytes",
                 "bytes of keys and values stored on disk",

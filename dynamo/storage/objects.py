@@ -6,7 +6,7 @@ peers are shown durable states only (`object_reader.py`).
 
 Each change runs from reading the newest state to queueing the commit without giving way to other
 tasks. This is the key's lock: the event loop runs nothing in between, and no other process has the
-directory open.
+directory open. The changes of a *page* of keys are one commit; a single change is a page of one.
 
 If a commit fails, later writes that were built on its state may still be stored, with that state in
 them. That is right: the failed write was reported as in doubt, not as undone. Other replicas may
@@ -15,11 +15,8 @@ hold it, and to remove its dots here would delete its value there.
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Protocol
-
-import msgspec
 
 from dynamo.core.actors import Minter
 from dynamo.core.codec import (
@@ -32,13 +29,16 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.expiry import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
-from dynamo.errors import StorageError
+from dynamo.errors import RequestError, StorageError
 from dynamo.storage.collected import RecentlyCollected
+from dynamo.storage.companions import Change, Companion
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import seal
 
 _TABLE = Table.OBJECTS
+
+_ROOM_BYTES_MIN = 16 * 2**20
 
 Update = Callable[[Siblings, Actor, int], Siblings]
 """The state after a write: of the state before, the actor to mint as, and its floor.
@@ -47,42 +47,8 @@ The caller decides what is written and what it supersedes, see `Siblings.write`.
 """
 
 
-class Companion(Protocol):
-    """A table that follows the objects: its changes are stored in the batch of the object's."""
-
-    def along(self, key: bytes, before: bytes | None, after: bytes | None) -> Sequence[Operation]:
-        """What to store with a change. The batch may be refused, so nothing else may follow yet.
-
-        Args:
-            key: encoded.
-            before: the encoded state until now; None if there is none.
-            after: the encoded state from now on; None if there is none.
-        """
-        ...
-
-    def changed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
-        """The change that `along` was last asked about is on its way to the disk."""
-        ...
-
-    def remembers(self, key: bytes) -> bool:
-        """Whether there must be an object of this key. Asked when none is found."""
-        ...
-
-    def in_doubt(self, place: bytes) -> None:
-        """A commit failed or a record is lost: what this table says of the place may be wrong."""
-        ...
-
-
-class _Pending(msgspec.Struct):
-    """The newest state of one place, while it is not durable.
-
-    Attributes:
-        state: encoded; None if the object is being removed.
-        followers: told when this state is durable.
-    """
-
-    state: bytes | None
-    followers: list[OnCommit]
+_Pending = tuple[bytes, list[OnCommit]]
+"""The newest state of a place (b"": it is being removed), and who waits for its commit."""
 
 
 class ObjectStore(ObjectReader):
@@ -115,63 +81,73 @@ class ObjectStore(ObjectReader):
         for companion in self._companions:
             companion.in_doubt(place)
 
+    @property
+    def has_room(self) -> bool:
+        """Whether the disk is far from full, so that a page will hardly fail as a whole."""
+        return self._engine.size.room_bytes > self._engine.queued_bytes + _ROOM_BYTES_MIN
+
     def newest(self, key: bytes) -> bytes | None:
         """The state that the next write builds on, durable or not.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._newest(self._place(key))
-
-    def _newest(self, place: bytes) -> bytes | None:
+        place = self._place(key)
         pending = self._pending.get(place)
-        return self._committed(place) if pending is None else pending.state
+        return self._committed(place) if pending is None else pending[0] or None
 
     def after_newest(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""
-        self._follow(self._place(key), on_done)
-
-    def _follow(self, place: bytes, on_done: OnCommit) -> None:
-        pending = self._pending.get(place)
-        if pending is not None:
-            pending.followers.append(on_done)
-        else:
-            asyncio.get_running_loop().call_soon(on_done, None)
+        self._commit([Change(self._place(key), key, b"", b"")], on_done)
 
     # -- changes ---------------------------------------------------------------------------------
 
+    def _change_of(self, key: bytes, page: dict[bytes, Change]) -> Change:
+        """The change of a key in a page. A new one changes nothing yet."""
+        change = page.get(key)
+        if change is None:
+            place = self._place(key)
+            pending = self._pending.get(place)
+            held = (self._committed(place) or b"") if pending is None else pending[0]
+            change = page[key] = Change(place, key, held, held)
+        return change
+
     def merge(self, key: bytes, incoming: bytes, on_done: OnCommit) -> None:
-        """Merge a state from another replica; `on_done` is called once the result is durable.
+        """`merge_page` for one key."""
+        self.merge_page(((key, incoming),), on_done)
+
+    def merge_page(self, states: Iterable[tuple[bytes, bytes]], on_done: OnCommit) -> None:
+        """Merge keys' states from another replica; `on_done` is called once all are durable.
 
         A tombstone that was just collected here is not stored again.
 
         Raises:
-            CodecError: `incoming` or `key` does not decode; nothing was stored.
+            CodecError: a state or key does not decode; nothing was stored.
             Overloaded: too much waits for the disk; nothing was stored.
-            StorageError: the disk cannot be read.
+            StorageError: the disk cannot be read; nothing was stored.
         """
-        place = self._place(key)
-        held = self._newest(place) or b""
-        if held and supersedes(incoming, held):
-            self._store(place, key, held, incoming, on_done)
-            return
-        if clock_of(held) == clock_of(incoming) or (not held and self._is_collected(key, incoming)):
-            self._follow(place, on_done)
-            return
+        page: dict[bytes, Change] = {}
+        for key, incoming in states:
+            change = self._change_of(key, page)
+            held = change.after
+            is_newer = held and supersedes(incoming, held)
+            change.after = incoming if is_newer else self._merged(key, held, incoming)
+        self._commit(page.values(), on_done)
+
+    def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
         # Decoded even if it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
-        theirs = decode_siblings(incoming)
         if not held:
             decode_key(key)
-        ours = decode_siblings(held)
+            decode_siblings(incoming)
+            return held if self._is_collected(key, incoming) else incoming
+        if clock_of(held) == clock_of(incoming):
+            return held
+        theirs, ours = decode_siblings(incoming), decode_siblings(held)
         if theirs.merge(ours) is theirs:
-            self._store(place, key, held, incoming, on_done)
-            return
+            return incoming
         merged = ours.merge(theirs)
-        if merged is ours:
-            self._follow(place, on_done)
-        else:
-            self._store(place, key, held, encode_siblings(merged), on_done)
+        return held if merged is ours else encode_siblings(merged)
 
     def write(self, key: bytes, update: Update, on_done: OnCommit) -> bytes:
         """Coordinate a write: mint its dot, and store the new state.
@@ -184,18 +160,36 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; nothing was stored.
             StorageError: the disk cannot be read.
         """
-        place = self._place(key)
-        held = self._newest(place) or b""
-        if not held and place not in self._pending and self._is_missed(key):
-            self._lose(place)
+        change = self._change_of(key, {})
+        self._mint(change, update)
+        self._commit((change,), on_done)
+        return change.after
+
+    def write_page(
+        self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit
+    ) -> list[bytes | RequestError]:
+        """`write` for many keys. A write whose update refuses it has the error as its result."""
+        page: dict[bytes, Change] = {}
+        results: list[bytes | RequestError] = []
+        for key, update in writes:
+            change = self._change_of(key, page)
+            try:
+                self._mint(change, update)
+            except RequestError as refusal:
+                results.append(refusal)
+            else:
+                results.append(change.after)
+        self._commit(page.values(), on_done)
+        return results
+
+    def _mint(self, change: Change, update: Update) -> None:
+        held = change.after
+        if not held and change.place not in self._pending and self._is_missed(change.key):
+            self._lose(change.place)
         state = decode_siblings(held)
         # Minted only now: a loss found above has changed the actor.
         after = encode_siblings(update(state, *self._minter.mint()))
-        if after == held:
-            self._follow(place, on_done)
-        else:
-            self._store(place, key, held, after, on_done)
-        return after
+        change.after = held if after == held else after
 
     def _is_missed(self, key: bytes) -> bool:
         """Whether a record is gone without a trace, as when the disk damaged its key."""
@@ -221,12 +215,11 @@ class ObjectStore(ObjectReader):
                 # say that a value which lives on elsewhere was seen and replaced; and replicas that
                 # know higher dots of the actor would take the write for one that they have seen.
                 self._minter.renew()
-        place = self._place(key)
-        is_expected = self._newest(place) == expected
+        change = self._change_of(key, {})
+        is_expected = change.before == expected
         if is_expected:
-            self._store(place, key, expected, None, on_done)
-        else:
-            self._follow(place, on_done)
+            change.after = b""
+        self._commit((change,), on_done)
         return is_expected
 
     def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
@@ -241,34 +234,68 @@ class ObjectStore(ObjectReader):
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def _store(
-        self, place: bytes, key: bytes, held: bytes, after: bytes | None, on_done: OnCommit
-    ) -> None:
-        """Queue the change from `held` (b"": nothing) to `after` (None: nothing)."""
-        pending = _Pending(after, [on_done])
-        before = held or None
-        batch: list[Operation] = [
-            Delete(_TABLE, place) if after is None else Put(_TABLE, place, seal(place, key, after))
-        ]
-        for companion in self._companions:
-            batch += companion.along(key, before, after)
-        self._engine.commit(batch, partial(self._ended, place, pending))
-        for companion in self._companions:
-            companion.changed(key, before, after)
-        self._pending[place] = pending
+    def _commit(self, page: Iterable[Change], on_done: OnCommit) -> None:
+        """Queue the changes. `on_done` also waits for earlier commits of keys that stay as is."""
+        pending = self._pending
+        changes: list[Change] = []
+        batch: list[Operation] = []
+        awaited: dict[int, list[OnCommit]] = {}
+        for change in page:
+            place, after = change.place, change.after
+            if after is not change.before:
+                changes.append(change)
+                batch.append(
+                    Put(_TABLE, place, seal(place, change.key, after))
+                    if after
+                    else Delete(_TABLE, place)
+                )
+            elif (earlier := pending.get(place)) is not None:
+                awaited[id(earlier[1])] = earlier[1]
+        if changes:
+            followers: list[OnCommit] = []
+            on_queued = [companion.along(changes, batch) for companion in self._companions]
+            self._engine.commit(batch, partial(self._ended, changes, followers))
+            for queued in on_queued:
+                queued()
+            for change in changes:
+                pending[change.place] = change.after, followers
+            awaited[id(followers)] = followers
+        if not awaited:
+            asyncio.get_running_loop().call_soon(on_done, None)
+        elif len(awaited) > 1:
+            on_done = _after_all(len(awaited), on_done)
+        for followers in awaited.values():
+            followers.append(on_done)
 
-    def _ended(self, place: bytes, pending: _Pending, error: StorageError | None) -> None:
-        if self._pending[place] is pending:
-            del self._pending[place]
-        if error is not None:
-            self._in_doubt(place)
-        elif self._lost and self._is_lost(place):
-            self._lost.remove(place)
-            self.mended += pending.state is not None
-        for follower in pending.followers:
+    def _ended(
+        self, changes: list[Change], followers: list[OnCommit], error: StorageError | None
+    ) -> None:
+        pending = self._pending
+        for change in changes:
+            place = change.place
+            if pending[place][1] is followers:
+                del pending[place]
+            if error is not None:
+                self._in_doubt(place)
+            elif self._lost and self._is_lost(place):
+                self._lost.remove(place)
+                self.mended += bool(change.after)
+        for follower in followers:
             try:
                 follower(error)
             except Exception as failure:  # the others must still be told
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": "a follower of a commit raised", "exception": failure}
                 )
+
+
+def _after_all(commits: int, on_done: OnCommit) -> OnCommit:
+    """Calls `on_done` when it has been called for so many commits, with their first error."""
+    errors: list[StorageError | None] = []
+
+    def ended(error: StorageError | None) -> None:
+        errors.append(error)
+        if len(errors) == commits:
+            on_done(next(filter(None, errors), None))
+
+    return ended

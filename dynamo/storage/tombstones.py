@@ -16,9 +16,11 @@ entry compares it with the object, and removes it if the object belongs elsewher
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from dynamo.core.expiry import death_ms
+from dynamo.storage.companions import Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of
 
@@ -162,36 +164,35 @@ class TombstoneStore(KeyList):
         self.expiring = KeyList(engine, Table.EXPIRIES, place)
         self._wall_ms = wall_ms
         self._on_gone = on_gone
-        # Of the change that `along` saw last: its place if the result can be collected or is
-        # nothing, and the list that it enters.
-        self._gone = b""
-        self._entered: KeyList | None = None
 
-    def along(self, key: bytes, before: bytes | None, after: bytes | None) -> Sequence[Operation]:
-        """The changes of the entries."""
-        at_ms = None if after is None else death_ms(after)
-        was_ms = None if before is None else death_ms(before)
-        left = None if was_ms is None else self.expiring if was_ms else self
-        if after is None or at_ms is None:
-            self._entered = None
-            self._gone = self._place(key) if after is None and left is not self else b""
-            return () if left is None else (left.delete(key),)
-        if at_ms:
-            self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
-            entered, facts = self.expiring, _time(at_ms) + len(after).to_bytes(_SIZE_BYTES)
-        else:
-            entered, facts = self, _time(self._wall_ms())
-        self._entered, self._gone = entered, self._place(key)
-        # Even if there was an entry before: its commit may have failed.
-        entry = entered.put(self._gone, key, facts)
-        return (entry,) if left is None or left is entered else (entry, left.delete(key))
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add the changes of the entries to their batch."""
+        gone: list[tuple[bytes, KeyList | None]] = []  # places, with the list that each enters
+        for change in changes:
+            place, after = change.place, change.after
+            at_ms = death_ms(after) if after else None
+            was_ms = death_ms(change.before) if change.before else None
+            left = None if was_ms is None else self.expiring if was_ms else self
+            entered: KeyList | None = None
+            if at_ms is not None:
+                if at_ms:
+                    self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
+                    entered, facts = self.expiring, _time(at_ms) + len(after).to_bytes(_SIZE_BYTES)
+                else:
+                    entered, facts = self, _time(self._wall_ms())
+                # Even if there was an entry before: its commit may have failed.
+                batch.append(entered.put(place, change.key, facts))
+            if left is not None and left is not entered:
+                batch.append(left.delete(change.key))
+            if entered is not None or not (after or left is self):
+                gone.append((place, entered))
+        return partial(self._queued, gone)
 
-    def changed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
-        """The change that `along` was last asked about is on its way to the disk."""
-        if self._gone:
-            self._on_gone(self._gone)
-            if self._entered is not None:
-                self._entered.stored += 1
+    def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:
+        for place, entered in gone:
+            self._on_gone(place)
+            if entered is not None:
+                entered.stored += 1
 
     def remembers(self, key: bytes) -> bool:
         """Never: there may be an entry without an object."""

@@ -17,9 +17,11 @@ A partition that is not loaded has no trees, and cannot be compared yet.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 
 from dynamo.core.ids import Bucket
 from dynamo.core.merkle import HashTree, leaves_of, position_of
+from dynamo.storage.companions import Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
 from dynamo.storage.tree_index import Entry, TreeIndex, entry_for, place_in, state_digest
@@ -33,7 +35,7 @@ _DOUBTS_MAX = 100
 """The most places in doubt of one partition; if there are more, the whole partition is checked."""
 
 
-_Change = tuple[bytes, int, int, bytes, int, int]
+_Toggle = tuple[bytes, int, int, bytes, int, int]
 """Key, partition, position, place, the XOR of old and new digest, new digest. A plain tuple is the
 fastest, and one is made for every write."""
 
@@ -98,35 +100,35 @@ class Trees:
         self._loaded: dict[int, _Trees] = {}
         self._loading: dict[int, _Load] = {}
         self._doubts: dict[int, dict[bytes, None]] = {}
-        self._change: _Change = (b"", 0, 0, b"", 0, 0)
         self.on_doubt: list[Callable[[], None]] = []
         self.complete = engine.get(Table.META, _COMPLETE_MARK) == _COMPLETE_VERSION
 
     # -- in step with the objects ----------------------------------------------------------------
 
-    def along(self, key: bytes, before: bytes | None, after: bytes | None) -> Sequence[Operation]:
-        """The entry to store along with a change of an object."""
-        digest = state_digest(key, after)
-        partition, position = self._partition_of(key), position_of(key)
-        place = place_in(partition, position, key)
-        self._change = key, partition, position, place, state_digest(key, before) ^ digest, digest
-        return (entry_for(place, key, digest),)
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add the entries of these changes to their batch."""
+        toggles: list[_Toggle] = []
+        for change in changes:
+            key, place = change.key, change.place
+            partition, position = place[0] << 8 | place[1], position_of(key)
+            digest = state_digest(key, change.after)
+            toggled = digest ^ state_digest(key, change.before) if change.before else digest
+            place = place_in(partition, position, key)
+            batch.append(entry_for(place, key, digest))
+            toggles.append((key, partition, position, place, toggled, digest))
+        return partial(self._queued, toggles)
 
-    def changed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
-        """The change that `along` was last asked about is on its way to the disk."""
-        told, partition, position, place, toggled, digest = self._change
-        assert told == key, "changes come one by one"
-        trees = self._loaded.get(partition)
-        if trees is not None:
-            self._toggle(trees, self.n_of(key), position, toggled)
-            return
-        load = self._loading.get(partition)
-        if load is None:
-            return
-        if place > load.last:
-            load.changed[place] = self.n_of(key), position, digest
-        else:
-            self._toggle(load.trees, self.n_of(key), position, toggled)
+    def _queued(self, toggles: list[_Toggle]) -> None:
+        for key, partition, position, place, toggled, digest in toggles:
+            trees = self._loaded.get(partition)
+            if trees is not None:
+                self._toggle(trees, self.n_of(key), position, toggled)
+            elif (load := self._loading.get(partition)) is None:
+                continue
+            elif place > load.last:
+                load.changed[place] = self.n_of(key), position, digest
+            else:
+                self._toggle(load.trees, self.n_of(key), position, toggled)
 
     def remembers(self, key: bytes) -> bool:
         """Whether the key has an entry, and so must have an object."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 from dynamo.api import views
 from dynamo.core import conflicts, touches
 from dynamo.core.codec import decode_value, encode_value
-from dynamo.core.expiry import NEVER_MS, death_ms, expired_dots
+from dynamo.core.expiry import NEVER_MS, expired_dots
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.expired import Expired
@@ -40,13 +40,12 @@ def forgets_at_once() -> Iterator[None]:
     """Replicas that agree on an expired state do not wait for what is still on its way."""
 
     def wrong(right):
-        def changed(it, key, before, after):
-            if after is None or not death_ms(after):
-                right(it, key, before, after)
+        def queued(it, gone):
+            right(it, [(place, entered) for place, entered in gone if entered is not it.expiring])
 
-        return changed
+        return queued
 
-    with replaced(TombstoneStore, "changed", wrong):
+    with replaced(TombstoneStore, "_queued", wrong):
         yield
 
 

@@ -1,6 +1,7 @@
 """Answers batches of reads and writes. What fails for one key does not affect the others."""
 
 from collections.abc import Sized
+from contextlib import suppress
 from functools import partial
 
 from dynamo.core.codec import clock_of
@@ -24,6 +25,7 @@ class BatchAnswers(Part):
     ) -> None:
         """`state_bytes_max` is what fits into a message."""
         self._replica = replica
+        self._outcome = replica.outcome
         self._objects = objects
         self._counters = counters
         self._reply_bytes_max = min(state_bytes_max, LARGE_BYTES)
@@ -64,15 +66,24 @@ class BatchAnswers(Part):
         """
         self._replica.check_takes_writes()
         _check(request.keys, request.states)
-        awaited = len(request.keys)
-        if not awaited:
+        if not request.keys:
             raise BadRequest("a batch of writes is empty")
-        failed = PutsFailed([], [], [], [])
+        self._counters.vnode_puts += len(request.keys)
+        if self._objects.has_room:
+            with suppress(DynamoError):
+                states = zip(request.keys, request.states, strict=True)
+                self._objects.merge_page(states, lambda error: respond(self._outcome(error)))
+                return
+        self._put_each(request, respond)
+
+    def _put_each(self, request: ReplicaPuts, respond: Respond) -> None:
+        """Most keys of a refused page may be sound, and a full disk still takes deletes."""
+        awaited, failed = len(request.keys), PutsFailed([], [], [], [])
 
         def ended(position: int, error: DynamoError | None) -> None:
             nonlocal awaited
             if error is not None:
-                self._replica.outcome(error)
+                self._outcome(error)
                 why = to_failed(error)
                 failed.positions.append(position)
                 failed.codes.append(why.code)
@@ -82,11 +93,9 @@ class BatchAnswers(Part):
             if not awaited:
                 respond(failed if failed.positions else DONE)
 
-        self._counters.vnode_puts += awaited
-        merge, states = self._objects.merge, request.states
         for position, key in enumerate(request.keys):
             try:
-                merge(key, states[position], partial(ended, position))
+                self._objects.merge(key, request.states[position], partial(ended, position))
             except DynamoError as error:
                 ended(position, error)
 

@@ -4,7 +4,7 @@ A read is coordinated by the node that receives it (`reads/reader.py`), a write 
 key (`writes/writer.py`). Here writes begin and end, and are counted and timed.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -19,11 +19,12 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, QuorumError
+from dynamo.errors import DynamoError, ObjectTooLarge, QuorumError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.each import each
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.reads.read import ReadReport
 from dynamo.node.requests.reads.reader import Reader
@@ -128,6 +129,56 @@ class Coordinator:
             return await self._counted(key, kind, put, self._writer.write)
         write = partial(write_in_session, self._writer, self._view, session)
         return await self._counted(key, kind, put, write)
+
+    async def get_many(
+        self, keys: Sequence[Key], quorum: ReadQuorum, *, timeout_s: float, bytes_max: int
+    ) -> list[Siblings | DynamoError]:
+        """`get` for distinct keys. Those whose values exceed `bytes_max` together are refused."""
+        until_s = self._clock_s() + timeout_s
+
+        async def get(key: Key) -> Siblings:
+            nonlocal bytes_max
+            if bytes_max >= 0:
+                state = await self.get(key, quorum, timeout_s=until_s - self._clock_s())
+                bytes_max -= sum(len(value) for _, value in state.dots())
+                if bytes_max >= 0:
+                    return state
+            raise ObjectTooLarge("the values are too large for one answer; ask for fewer keys")
+
+        return await each(keys, get, 8)
+
+    async def put_many(
+        self,
+        writes: Sequence[tuple[Key, Value, Context | None]],
+        quorum: WriteQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+    ) -> list[DynamoError | None]:
+        """`put` for distinct keys. Returns the error of each write."""
+        until_s = self._clock_s() + timeout_s
+
+        async def put(write: tuple[Key, Value, Context | None]) -> None:
+            await self.put(*write, quorum, conflicts, timeout_s=until_s - self._clock_s())
+
+        return await each(writes, put)
+
+    async def delete_many(
+        self,
+        deletes: Sequence[tuple[Key, Context | None]],
+        read: ReadQuorum,
+        write: WriteQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+    ) -> list[bool | DynamoError]:
+        """`delete` for distinct keys."""
+        until_s = self._clock_s() + timeout_s
+
+        def delete(one: tuple[Key, Context | None]) -> Awaitable[bool]:
+            return self.delete(*one, read, write, conflicts, timeout_s=until_s - self._clock_s())
+
+        return await each(deletes, delete)
 
     async def update(
         self,

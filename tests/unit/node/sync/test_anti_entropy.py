@@ -29,6 +29,7 @@ from dynamo.rpc.messages.coverage import KeysPage
 from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, StatesHeld, TreeDigests, TreeKeys
 from dynamo.rpc.server import Respond
+from dynamo.storage.companions import Change
 from dynamo.storage.engine import Operation, Put, Table
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -163,7 +164,7 @@ def filled(names: Sequence[bytes]) -> Disk:
     for name in names:
         place = place_of(RING.partition_of(name).to_bytes(2, "big"), name)
         operations.append(Put(Table.OBJECTS, place, seal(place, name, OLD)))
-        operations += trees.along(name, None, OLD)
+        trees.along([Change(place, name, b"", OLD)], operations)
     disk = Disk()
     for operation in sorted(operations, key=lambda operation: operation.key):
         disk.apply(operation)

@@ -1,0 +1,44 @@
+"""The port for tables that follow the objects, such as the index of the hash trees."""
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from dynamo.storage.engine import Operation
+
+
+class Change(msgspec.Struct, gc=False):
+    """The change of one object.
+
+    Attributes:
+        place: of its record (`records.py`).
+        key: encoded.
+        before: the encoded state until now; b"" if there is none.
+        after: the encoded state from now on; b"" if there is none.
+    """
+
+    place: bytes
+    key: bytes
+    before: bytes
+    after: bytes
+
+
+class Companion(Protocol):
+    """A table whose changes are stored in the same batch as those of the objects."""
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add to the batch what has to be stored with these changes of different keys.
+
+        The batch may be refused, so nothing else may follow yet. The result is called at once if
+        the batch is on its way to the disk.
+        """
+        ...
+
+    def remembers(self, key: bytes) -> bool:
+        """Whether there must be an object of this key. Asked when none is found."""
+        ...
+
+    def in_doubt(self, place: bytes) -> None:
+        """A commit failed or a record is lost: what this table says of the place may be wrong."""
+        ...
