@@ -21,7 +21,7 @@ from chaos.model.values import Named, text_of
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused, Unavailable
-from dynamo.client.options import UpdateOptions
+from dynamo.client.options import PutOptions, UpdateOptions
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.credentials import NO_LOGIN, CredentialOptions
@@ -346,29 +346,14 @@ class LabClient:
         value = Value(body=written.body, content_type=CONTENT_TYPE)
         context = _context(based_on)
         door = self._bucket(node, mode, bucket, on_receipt)
-        # Without `dw` the bucket's own would hold, which is a quorum however small `w` is.
+        options: PutOptions = {"w": mode.w, "sloppy_quorum": mode.sloppy, "ttl_s": ttl_s}
+        options["dw"] = mode.w  # else the bucket's own holds, a quorum however small `w` is
         if returning:
             shows = door.put_returning(
-                key,
-                value,
-                context=context,
-                if_none_match=if_none_match,
-                w=mode.w,
-                dw=mode.w,
-                sloppy_quorum=mode.sloppy,
-                ttl_s=ttl_s,
+                key, value, context=context, if_none_match=if_none_match, **options
             )
             return await self._shown(asked, shows)
-        stores = door.put(
-            key,
-            value,
-            context=context,
-            if_none_match=if_none_match,
-            w=mode.w,
-            dw=mode.w,
-            sloppy_quorum=mode.sloppy,
-            ttl_s=ttl_s,
-        )
+        stores = door.put(key, value, context=context, if_none_match=if_none_match, **options)
         return await self._done(asked, stores)
 
     async def delete(
