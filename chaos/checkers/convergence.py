@@ -35,7 +35,6 @@ def check(trial: Trial) -> RuleOutcome:
         kept=f"all replicas of {counted(len(endings), 'object')} were equal {after_s or 0:.1f} s"
         f" after all was well, of {trial.head.convergence_s_max:g} s they may take, and no hint was"
         " left",
-        broken="things that should not be so after convergence",
         breaches=breaches,
         unknown=[*_unknown(trial, endings.values())],
     )
@@ -64,13 +63,18 @@ def _too_late(trial: Trial) -> Iterator[Breach]:
 
 def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterator[Breach]:
     if not end.is_equal:
-        held = ", ".join(f"{s.node} {s.digest or 'nothing'}" for s in states if s.primary)
-        yield Breach(f"{at(place)} differs between its primaries ({held})")
+        primaries = [state for state in states if state.primary]
+        digests = [state.digest for state in primaries]
+        odd = min(primaries, key=lambda s: (digests.count(s.digest), bool(s.digest)), default=None)
+        node = odd.node if odd else ""
+        yield Breach(f"{at(place)} differs between {node} and its other primaries", (), place, node)
     for state in states:
         if state.hinted_for:
-            yield Breach(f"{state.node} keeps a hint of {at(place)} for {state.hinted_for[0]}")
+            said = f"{state.node} keeps a hint of {at(place)} for {state.hinted_for[0]}"
+            yield Breach(said, (), place, state.node)
         if not state.primary and state.digest is not None:
-            yield Breach(f"{state.node} is no primary of {at(place)} and holds it")
+            said = f"{state.node} is no primary of {at(place)} and holds it"
+            yield Breach(said, (), place, state.node)
 
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:

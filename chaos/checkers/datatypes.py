@@ -40,7 +40,6 @@ def check(trial: Trial) -> RuleOutcome:
         is_safety=True,
         kept=f"{counted(len(reads), 'read')} in the end showed all of"
         f" {counted(acknowledged, 'acknowledged update')}, and none that had failed",
-        broken="things are wrong in the last reads",
         breaches=breaches,
         unknown=[f"{at(place)} was not read in the end" for place in unread],
     )
@@ -52,7 +51,8 @@ def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breac
     if not acknowledged <= shown <= len(updates):
         yield Breach(
             f"{at(read.place)} is {shown} at {read.node}, after {acknowledged} acknowledged"
-            f" and {len(updates) - acknowledged} unknown increments"
+            f" and {len(updates) - acknowledged} unknown increments",
+            read=read,
         )
 
 
@@ -60,6 +60,8 @@ def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = set(read.shown or ())
     for update in updates:
         if update.outcome is Outcome.OK and update.written not in shown:
-            yield Breach(f"{at(read.place)} at {read.node} lacks {told(update)}", (update.index,))
+            said = f"{at(read.place)} at {read.node} lacks {told(update)}"
+            yield Breach(said, (update.index,), read=read)
     for member in sorted(shown - {update.written for update in updates}):
-        yield Breach(f"{at(read.place)} at {read.node} has {member!r}, which was never added")
+        said = f"{at(read.place)} at {read.node} has {member!r}, which was never added"
+        yield Breach(said, read=read)

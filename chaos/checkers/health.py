@@ -27,7 +27,6 @@ def check(trial: Trial) -> RuleOutcome:
         is_safety=True,
         kept=f"no job failed and no crash was logged, in {counted(looks, 'look')} at"
         f" {counted(len(trial.head.nodes), 'node')}",
-        broken="signs of a crash",
         breaches=[*_breaches(trial)],
         unknown=[] if looks else ["no node was looked at while it ran"],
     )

@@ -6,7 +6,7 @@ In the end none is held, and unless an experiment aims at it none expires.
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, ruled
+from chaos.checkers.support.messages import Breach, counted, ruled
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Trial
 
@@ -37,7 +37,6 @@ def check(trial: Trial, *, exact: bool = True, may_expire: bool = False) -> Rule
         RULE,
         trial,
         kept=kept,
-        broken="sums of hints are wrong",
         breaches=[] if unknown else [*_breaches(hints, sums, exact, may_expire)],
         unknown=[f"hints were not counted: {', '.join(unknown)}"] if unknown else [],
     )
@@ -48,10 +47,10 @@ def _breaches(
 ) -> Iterator[Breach]:
     unaccounted = hints["stored"] - sum(hints[name] for name in _NAMES[1:])
     if unaccounted < 0:
-        yield Breach(f"{-unaccounted} more went than were stored ({sums})")
+        yield Breach(f"{-unaccounted} more hints were removed than were stored ({sums})")
     if unaccounted > 0 and exact:
-        yield Breach(f"{unaccounted} vanished ({sums})")
+        yield Breach(f"{counted(unaccounted, 'hint')} vanished ({sums})")
     if hints["held"]:
-        yield Breach(f"{hints['held']} are still held in the end")
+        yield Breach(f"{counted(hints['held'], 'hint')} still held in the end")
     if hints["expired"] and not may_expire:
-        yield Breach(f"{hints['expired']} went undelivered")
+        yield Breach(f"{counted(hints['expired'], 'hint')} expired undelivered")

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.objects import Place
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Action, Operation, Outcome, Trial
@@ -29,7 +29,6 @@ def check(trial: Trial) -> RuleOutcome:
         trial,
         is_safety=True,
         kept=f"{counted(writes, 'write')} failed for certain, and none of them was ever seen",
-        broken="sightings of writes that had failed for certain",
         breaches=[*_acked(trial), *_shown(trial, failed), *_held(trial, failed)],
     )
 
@@ -61,7 +60,7 @@ def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -
             texts.append(None)
         for text in texts:
             if write := failed.get((operation.place, text)):
-                said = f"{told(write)} to {at(write.place)} failed, and {told(operation)} showed it"
+                said = f"{told(write)} was refused, and {told(operation)} showed it"
                 yield Breach(said, (write.index, operation.index))
 
 
@@ -74,5 +73,5 @@ def _held(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) ->
                 nodes[write.index].append(state.node)
     for write in failed.values():
         if held_by := nodes.get(write.index):
-            said = f"{told(write)} to {at(write.place)} failed, and it is on {', '.join(held_by)}"
+            said = f"{told(write)} was refused, and it is on {', '.join(held_by)}"
             yield Breach(said, (write.index,))

@@ -63,7 +63,6 @@ def check(trial: Trial) -> RuleOutcome:
         is_safety=True,
         kept=f"all {counted(shown, 'value')} in answers and {held} held by nodes in the end are"
         " what somebody wrote to that key",
-        broken="values are not what they should be",
         breaches=[*_shown(trial, written), *_held(trial, written)],
         unknown=[] if trial.operations else ["nobody asked for anything"],
     )
@@ -81,7 +80,7 @@ def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
 
 
 def _breach(operation: Operation, fault: str) -> Breach:
-    said = f"{told(operation)} of {at(operation.place)} showed {fault}"
+    said = f"{told(operation)} showed {fault}"
     return Breach(said, (operation.index,))
 
 
@@ -93,4 +92,4 @@ def _held(trial: Trial, written: _Written) -> Iterator[Breach]:
             if not value.deleted and (fault := written.fault_of(place, value.text, float("inf"))):
                 found[place, fault].append(state.node)
     for (place, fault), nodes in found.items():
-        yield Breach(f"{at(place)} on {', '.join(nodes)} is {fault}")
+        yield Breach(f"{at(place)} on {', '.join(nodes)} is {fault}", (), place, nodes[0])

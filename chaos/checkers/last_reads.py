@@ -32,13 +32,12 @@ def check(trial: Trial) -> RuleOutcome:
         is_safety=True,
         kept=f"{counted(len(judged), 'read')} of {counted(len(endings), 'object')} through"
         f" {counted(len({one.node for one in judged}), 'node')} showed what replicas hold",
-        broken="reads did not show what replicas hold",
         breaches=[
-            # What shows it is not in the history, so the words say all.
             Breach(
                 f"{at(one.place)} read through {one.node} showed"
                 f" {counted(len(one.shown or ()), 'value')}, of {len(endings[one.place].texts)}"
-                " there"
+                " there",
+                read=one,
             )
             for one in judged
             if not _is_right(one, endings[one.place], modes[one.mode].conflicts)

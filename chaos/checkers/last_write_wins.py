@@ -76,7 +76,6 @@ def check(trial: Trial) -> RuleOutcome:
         kept=f"{counted(len(objects), 'object')} ended with one value that somebody wrote, the"
         f" latest; {updates.lost} of {counted(updates.acked, 'acknowledged write')} were lost to"
         " it unseen, as was to be expected",
-        broken="breaches of what even this promises",
         breaches=[b for one in objects for b in _breaches(one, stamps.get(one.place, {}))],
         unknown=[one.ending.missing for one in objects if one.ending.missing],
     )
@@ -102,9 +101,7 @@ def _lost(one: ObjectHistory) -> Iterator[int]:
 def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]:
     for operation in one.operations:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
-            said = (
-                f"{told(operation)} of {at(one.place)} showed {len(operation.shown or ())} values"
-            )
+            said = f"{told(operation)} showed {len(operation.shown or ())} values"
             yield Breach(said, (operation.index,))
     latest = _latest(one)
     puts = [write for write in one.acked if write.action is Action.PUT]
@@ -116,12 +113,13 @@ def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]
                 f"{at(one.place)} ended as {value.text[:60]!r}, which nobody is known to have"
                 " written",
                 one.causality.writers_of(value.text),
+                one.place,
             )
     latest_ms = latest[0].modified_at_ms if latest else 0
     for write in one.acked:
         if stamps.get(write.index, 0) > latest_ms and not one.ending.missing:
             yield Breach(
-                f"{told(write)} to {at(one.place)} is on a disk and"
+                f"{told(write)} is on a disk and"
                 f" {stamps[write.index] - latest_ms} ms later than what is left",
                 (write.index,),
             )

@@ -7,7 +7,7 @@ only if nothing speaks of it and what it deleted is still there.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.objects import ObjectHistory, histories
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
@@ -36,9 +36,9 @@ def check(trial: Trial) -> RuleOutcome:
         trial,
         is_safety=True,
         kept=kept,
-        broken=f"of {counted(acked, 'acknowledged write')} are lost",
+        broken=f"of {counted(acked, 'acknowledged write')} lost",
         breaches=[
-            Breach(f"{told(write)} to {at(one.place)}", (write.index,))
+            Breach(f"{told(write)} is on no primary in the end", (write.index,))
             for one in judged
             for write in _lost(one)
         ],

@@ -1,19 +1,19 @@
-"""Where R + W is above N, no read misses what was acknowledged before it began.
+"""With strict quorums and R + W > N, no read misses a write acknowledged before it began.
 
-Every quorum of readers then has a node in common with every quorum of writers (Dynamo 4.5), if only
-primaries count. Two things make an honest store break it, and what they concern is left out: a node
-that returns without its disk lacks copies, and a wrong clock lets the later of two writes lose.
+Every read quorum then shares a node with every write quorum (Dynamo 4.5). Two cases are left out,
+because a correct store fails in them too: reads after a node has returned without its disk, and
+last-write-wins modes while a clock is wrong.
 """
 
 from typing import Final
 
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, listed, ruled, told
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Trial
 
-RULE: Final = "where R + W is above N, no read misses what was acknowledged before"
+RULE: Final = "with strict quorums and R + W > N, no read misses an acknowledged write"
 
 
 def overlapping(trial: Trial) -> frozenset[str]:
@@ -27,7 +27,7 @@ def overlapping(trial: Trial) -> frozenset[str]:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold each read in such a mode against what was acknowledged."""
+    """Compare each read in such a mode with the writes acknowledged before it."""
     modes = overlapping(trial)
     own = [operation for operation in trial.operations if operation.mode in modes]
     last = trial.samples[-1].states if trial.samples else {}
@@ -37,17 +37,18 @@ def check(trial: Trial) -> RuleOutcome:
     until_s = min(lost_s, default=float("inf"))
     seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}
+    reads = f"{counted(len(seen), 'read')} with {listed(sorted({one.mode for one in own}))}"
     return ruled(
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(len(seen), 'read')} missed nothing that was acknowledged before",
-        broken=f"of {counted(len(seen), 'read')} missed what was acknowledged before",
+        kept=f"no stale read among {reads}",
+        broken=f"stale among {reads}",
         breaches=[
             Breach(
-                f"{told(operations[one.operation])} in mode {one.mode} missed"
-                f" {told(operations[one.missed[0]])}, acknowledged {1000 * one.behind_s:.0f} ms"
-                " before",
+                f"{told(operations[one.operation])} ({one.mode}) was answered"
+                f" {operations[one.operation].status} without write #{one.missed[0]}, which was"
+                f" acknowledged {1000 * one.behind_s:.0f} ms before",
                 (one.missed[0], one.operation),
             )
             for one in seen

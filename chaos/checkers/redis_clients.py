@@ -39,7 +39,6 @@ def check(trial: Trial) -> RuleOutcome:
         kept=f"{counted(len(reads), 'read')} showed all of"
         f" {counted(len(answered) - len(reads), 'acknowledged write')};"
         f" {counted(won, 'lock')} had one winner each",
-        broken="promises are broken",
         breaches=breaches,
         unknown=[f"{at(one)} was not read in the end" for one in sorted(writes.keys() - read_last)],
     )
@@ -51,13 +50,13 @@ def _of_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
     shown, where = read.shown or (), f"{at(read.place)} at {read.node}"
     if writes and writes[0].workload == "counters":
         if not len(done) <= sum(map(int, shown)) <= len(begun):
-            yield Breach(f"{where} is {shown}, not from {len(done)} to {len(begun)}")
+            yield Breach(f"{where} is {shown}, not from {len(done)} to {len(begun)}", read=read)
         return
     source = next((one for one in begun if (one.written,) == shown), None)
     if shown and source is None:
-        yield Breach(f"{where} is {shown}, which nobody has written")
+        yield Breach(f"{where} is {shown}, which nobody has written", read=read)
         return
     for write in done:  # one with an unknown outcome may take effect at any later time
         if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
-            yield Breach(f"{where} is {shown} after {told(write)}", (write.index,))
+            yield Breach(f"{where} is {shown} after {told(write)}", (write.index,), read=read)
             return

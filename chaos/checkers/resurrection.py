@@ -8,7 +8,7 @@ became of the request that did it, and whatever was forgotten since.
 from collections.abc import Iterator
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.objects import ObjectHistory, histories
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
@@ -39,7 +39,6 @@ def check(trial: Trial) -> RuleOutcome:
         trial,
         is_safety=True,
         kept=kept,
-        broken="values came back",
         breaches=[breach for one in judged for breach in _back(one, gone[one.place])],
         unknown=[one.ending.missing for one in objects if one.ending.missing],
     )
@@ -57,9 +56,9 @@ def _back(one: ObjectHistory, gone: frozenset[int]) -> Iterator[Breach]:
             continue
         write = one.operation(writers[0])
         after = _seen_gone(one, write)
-        because = "" if after is None else f" after {told(after)}"
+        because = "" if after is None else f", though it was gone after {told(after)}"
         evidence = (write.index,) if after is None else (write.index, after.index)
-        yield Breach(f"{told(write)} is back in {at(one.place)}{because}", evidence)
+        yield Breach(f"the value of {told(write)} is back in the end{because}", evidence)
 
 
 def _seen_gone(one: ObjectHistory, write: Operation) -> Operation | None:

@@ -39,7 +39,6 @@ def check(trial: Trial) -> RuleOutcome:
         trial,
         is_safety=True,
         kept=kept,
-        broken="differences from the siblings that should be there",
         breaches=[breach for one in judged for breach in _wrong(one)],
         unknown=[one.ending.missing for one in objects if one.ending.missing],
     )
@@ -51,7 +50,8 @@ def _wrong(one: ObjectHistory) -> Iterator[Breach]:
     if one.ending.tombstones > len(one.deletes):
         yield Breach(
             f"{at(one.place)} has {counted(one.ending.tombstones, 'tombstone')} of"
-            f" {counted(len(one.deletes), 'delete')}"
+            f" {counted(len(one.deletes), 'delete')}",
+            place=one.place,
         )
 
 
@@ -63,7 +63,7 @@ def _missing(one: ObjectHistory) -> Iterator[Breach]:
     for write in one.acked:
         if write.action is Action.PUT and write.index not in stored | replaced:
             yield Breach(
-                f"{told(write)} is missing from {at(one.place)}, and nobody replaced it",
+                f"{told(write)} is missing in the end, though nobody replaced it",
                 (write.index,),
             )
 
@@ -79,9 +79,11 @@ def _surplus(one: ObjectHistory) -> Iterator[Breach]:
     for text, of_text in writers.items():
         if of_text and replaced.issuperset(of_text):
             write = one.operation(of_text[0])
-            yield Breach(f"{told(write)} is kept in {at(one.place)}, but was replaced", of_text)
+            yield Breach(
+                f"{told(write)} is still a sibling in the end, though it was replaced", of_text
+            )
         elif not of_text:
             failed = one.causality.writers_of(text)
             who = told(one.operation(failed[0])) if failed else repr(text[:60])
             why = "failed for certain" if failed else "was written by nobody"
-            yield Breach(f"{who} is in {at(one.place)}, but {why}", failed)
+            yield Breach(f"{who} is in {at(one.place)}, but {why}", failed, one.place)

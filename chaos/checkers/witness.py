@@ -157,7 +157,7 @@ def check(trial: Trial) -> RuleOutcome:
     kept = (
         f"{counted(len(felt), 'fault')} moved something: {shown}" if felt else "nothing was broken"
     )
-    return ruled(FELT, trial, kept=kept, broken="", breaches=[], unknown=unfelt)
+    return ruled(FELT, trial, kept=kept, unknown=unfelt)
 
 
 def probes_passed(trial: Trial) -> RuleOutcome:
@@ -168,7 +168,7 @@ def probes_passed(trial: Trial) -> RuleOutcome:
         failed.append("the network was broken with tools that nobody had tried")
     names = ", ".join(probe.name for probe in probes)
     kept = f"{counted(len(probes), 'probe')} passed: {names}" if probes else "nothing was probed"
-    return ruled(PROVED, trial, kept=kept, broken="", breaches=[], unknown=failed)
+    return ruled(PROVED, trial, kept=kept, unknown=failed)
 
 
 def _span(fault: Fault, trial: Trial) -> _Span:

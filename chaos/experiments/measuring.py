@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.support.messages import counted, ruled
+from chaos.checkers.support.messages import counted, listed, ruled
 from chaos.model.arrivals import OVERFULL
 from chaos.model.findings import Availability, Findings, RuleOutcome
 from chaos.model.modes import Mode
@@ -17,7 +17,6 @@ from chaos.predictions.availability import (
     predicted_percent,
     reached,
 )
-from chaos.report.words import listed
 from chaos.workloads.workload import PRELOAD
 
 _ALL: Final = 100.0

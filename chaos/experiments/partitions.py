@@ -5,12 +5,12 @@ from typing import Final
 
 from chaos.checkers.staleness import ReadCheck, by_mode, by_mode_and_side, read_checks, within
 from chaos.checkers.support.counters import rise
+from chaos.checkers.support.messages import listed
 from chaos.experiments.measuring import ACTIONS, TAIL_S, percent_ok
 from chaos.model.findings import Figure, Findings, Table
 from chaos.model.recording import Operation, Trial
 from chaos.model.windows import Window, noticed
 from chaos.predictions.availability import Reaches, asked_in, predicted_percent, reached
-from chaos.report.words import listed
 
 OPINIONS: Final = ("opinions_changed_total",)
 

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
+from chaos.model.recording import Operation
+
 SPOILED_MAX = 2
 """Requests of each share that may go unanswered against the prediction."""
 
@@ -28,16 +30,33 @@ def overall(verdicts: Iterable[Verdict]) -> Verdict:
     return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
 
 
+class Breach(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One case in which a rule is broken. The report adds the key's history and the faults.
+
+    Attributes:
+        said: what is wrong, as a whole clause.
+        operations: indexes of the requests that show it.
+        place: bucket and key; those of the last request if not given.
+        node: where it was found, if not in an answer.
+        read: the read that shows it, given whole because `Trial.last_reads` are numbered apart.
+    """
+
+    said: str
+    operations: tuple[int, ...] = ()
+    place: tuple[str, str] | None = None
+    node: str = ""
+    read: Operation | None = None
+
+
 class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
-    """What came of one rule in one trial.
+    """The result of one rule in one trial.
 
     Attributes:
         rule: its name, e.g. `no acknowledged write is lost`.
-        is_safety: a breach stands whatever the lab and the machine did; else it counts only where
-            all went as planned.
-        trial: where; "" for the run as a whole.
         said: what was found, with numbers, in one sentence.
-        evidence: indexes of operations that show it, few and telling.
+        trial: its name; "" for the run as a whole.
+        evidence: indexes of a few operations that show it.
+        is_safety: a breach counts even if faults or load were not as planned.
     """
 
     rule: str
@@ -46,25 +65,30 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
     trial: str = ""
     evidence: tuple[int, ...] = ()
     is_safety: bool = False
+    breaches: tuple[Breach, ...] = ()
 
 
-def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
-    """What all rules of a run say together.
+def deciding(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
+    """The outcomes that decide a run, safety rules first; none for a PASS.
 
-    A busy machine or a broken lab spoils predictions and latencies, so beside an INVALID outcome of
-    the same trial a FAIL of that kind is none. A breach of safety is one all the same.
+    A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
+    outcome, only a safety rule can FAIL.
     """
-    outcomes = tuple(rules)
-    spoiled = {one.trial for one in outcomes if one.verdict is Verdict.INVALID}
+    outcomes = sorted(rules, key=lambda one: not one.is_safety)
+    invalid = [one for one in outcomes if one.verdict is Verdict.INVALID]
+    spoiled = {one.trial for one in invalid}
     fails = [
         one
         for one in outcomes
         if one.verdict is Verdict.FAIL
         and (one.is_safety or not (spoiled if one.trial == "" else one.trial in spoiled))
     ]
-    if fails:
-        return Verdict.FAIL
-    return Verdict.INVALID if spoiled else Verdict.PASS
+    return fails or invalid
+
+
+def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
+    """What all rules of a run say together."""
+    return overall(one.verdict for one in deciding(rules))
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):

@@ -7,8 +7,9 @@ from rich.text import Text
 
 from chaos.checkers.history.judging import LEVELS, Judged, decide
 from chaos.checkers.history.reading import History
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import RuleOutcome, Verdict
-from chaos.report.words import clean, counted
+from chaos.report.words import clean
 
 _SIGNS: Final = {
     Verdict.PASS: ("✔", "PASS", "green"),

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from chaos.model.findings import Availability, Figure, Judgement, Verdict
-from chaos.report.words import MEANINGS, clean, number
+from chaos.report.words import banner, clean, number
 
 
 def summary_of(judgement: Judgement) -> bytes:
@@ -53,7 +53,7 @@ def junit_of(judgement: Judgement) -> bytes:
 
 def _cases(judgement: Judgement) -> Iterator[_Case]:
     found = judgement.findings
-    said = f"{MEANINGS[judgement.verdict]} {found.observed}"
+    said = f"{banner(judgement.verdict, found.rules)} {found.observed}"
     yield _Case(name="verdict", trial="", verdict=judgement.verdict, said=said)
     for rule in found.rules:
         yield _Case(name=rule.rule, trial=rule.trial, verdict=rule.verdict, said=rule.said)

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import RuleOutcome, Verdict, overall
-from chaos.report.words import counted
 
 _ORDER: Final = (Verdict.INVALID, Verdict.FAIL, Verdict.PASS)
 

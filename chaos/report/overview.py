@@ -8,10 +8,10 @@ from typing import Final
 
 from markupsafe import Markup
 
-from chaos.model.findings import Judgement, RuleOutcome, Verdict, overall
+from chaos.model.findings import Judgement, RuleOutcome, Verdict, deciding, overall
 from chaos.report.build import PAGE, write
 from chaos.report.page import environment
-from chaos.report.words import MEANINGS, SIGNS
+from chaos.report.words import SIGNS, banner
 
 OVERVIEW: Final = "index.html"
 
@@ -50,7 +50,9 @@ def build_overview(title: str, judgements: Sequence[Judgement], directory: Path)
             title=title,
             verdict=verdict,
             sign=SIGNS,
-            meaning=MEANINGS[verdict],
+            meaning=banner(
+                verdict, (one for each in judgements for one in deciding(each.findings.rules))
+            ),
             entries=[
                 _Entry(
                     judgement=judgement,

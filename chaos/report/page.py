@@ -7,13 +7,15 @@ from importlib.resources import files
 import jinja2
 from markupsafe import Markup
 
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import Figure, Judgement, RuleOutcome, Verdict
 from chaos.model.recording import Recording, Trial
+from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
 from chaos.report.grouping import rules_of
 from chaos.report.style import Chart
 from chaos.report.svg import svg_of
-from chaos.report.words import MEANINGS, SIGNS, apart, clean, counted, number
+from chaos.report.words import SIGNS, apart, banner, clean, number
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
@@ -57,7 +59,8 @@ def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str
             judgement=judgement,
             found=found,
             sign=SIGNS,
-            meaning=MEANINGS[judgement.verdict],
+            meaning=banner(judgement.verdict, found.rules),
+            counterexamples=counterexamples(recording, judgement),
             rules=rules_of(found.rules),
             figures=[one for one in found.figures if _is_of_run(one, recording)],
             facts=_facts(recording, judgement),

@@ -4,7 +4,7 @@ Elsewhere than on a terminal it is plain text without frames, colours or control
 log file reads well.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +16,7 @@ from rich.text import Text
 
 from chaos.model.findings import Availability, Figure, Judgement, Verdict
 from chaos.model.recording import Recording, Trial
+from chaos.report.counterexample import counterexamples
 from chaos.report.grouping import rules_of
 from chaos.report.times import (
     answered_by_bin,
@@ -25,7 +26,7 @@ from chaos.report.times import (
     modes_of,
     until_s,
 )
-from chaos.report.words import MEANINGS, NOTHING, SIGNS, apart, clean, number
+from chaos.report.words import NOTHING, SIGNS, apart, banner, clean, number
 
 _COLOURS: Final[dict[Verdict, str]] = {
     Verdict.PASS: "green",
@@ -58,6 +59,8 @@ def summarise(
     table = _plain_table()
     for judgement in judgements:
         table.add_row(_verdict(judgement))
+        if judgement.verdict is not Verdict.PASS:
+            table.add_row(Text(f"  {clean(banner(judgement.verdict, judgement.findings.rules))}"))
     console.print()
     console.print(Text(f"{title}, all together", style="bold"))
     console.print(table)
@@ -76,8 +79,18 @@ def _line(name: str, said: str) -> Text:
 
 def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType]:
     found = judgement.findings
-    yield _story(judgement)
-    yield _heading("Safety rules")
+    story = {
+        "": banner(judgement.verdict, found.rules),
+        "hypothesis": judgement.hypothesis,
+        "faults": judgement.faults,
+        "predicted": judgement.predicted,
+        "observed": found.observed,
+    }
+    yield _facts(story)
+    for one in counterexamples(recording, judgement)[:1]:
+        yield _heading(f"Counterexample, from trial {clean(one.trial)}")
+        yield _facts({"rule": one.rule, "breach": one.said, **one.facts})
+    yield _heading("Rules")
     yield _rules(judgement)
     figures = [figure for figure in found.figures if figure.measured is not None]
     if figures:
@@ -102,17 +115,11 @@ def _plain_table() -> Table:
     return Table(box=None, pad_edge=False, show_header=False, padding=(0, 2, 0, 0))
 
 
-def _story(judgement: Judgement) -> Table:
+def _facts(facts: Mapping[str, str]) -> Table:
     table = _plain_table()
     table.add_column(style="dim", no_wrap=True)
     table.add_column(overflow="fold")
-    for name, said in (
-        ("", MEANINGS[judgement.verdict]),
-        ("hypothesis", judgement.hypothesis),
-        ("broken", judgement.faults),
-        ("predicted", judgement.predicted),
-        ("observed", judgement.findings.observed),
-    ):
+    for name, said in facts.items():
         table.add_row(name, Text(clean(said)))
     return table
 

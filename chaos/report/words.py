@@ -1,9 +1,11 @@
 """Numbers and signs as the page, the pictures and the terminal show them alike."""
 
+from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
-from chaos.model.findings import Figure, Verdict
+from chaos.checkers.support.messages import listed
+from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
 
@@ -13,11 +15,16 @@ SIGNS: Final[dict[Verdict, str]] = {
     Verdict.INVALID: "⚠",
 }
 
-MEANINGS: Final[dict[Verdict, str]] = {
-    Verdict.PASS: "Every rule held, and faults and load were as planned.",
-    Verdict.FAIL: "A rule was broken: see which, and what shows it.",
-    Verdict.INVALID: "Faults or load were not as planned, so this run proves nothing.",
-}
+
+def banner(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
+    """The sentence beside a verdict. It names the rules that decided it."""
+    names = dict.fromkeys(f"“{one.rule}”" for one in deciding(rules) if one.verdict is verdict)
+    if verdict is Verdict.PASS:
+        return "Every rule held, and faults and load were as planned."
+    if verdict is Verdict.FAIL:
+        return f"Broken: {listed(list(names)) or 'a rule'}."
+    unmet = f" Not established: {listed(list(names))}." if names else ""
+    return f"Faults or load were not as planned, so this run proves nothing.{unmet}"
 
 
 def clean(text: str) -> str:
@@ -39,11 +46,6 @@ def number(value: float | None, unit: str = "") -> str:
     return f"{value:,.{digits}f} {unit}".rstrip()
 
 
-def counted(count: int, noun: str) -> str:
-    """`1 request`, `2 requests`."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
-
-
 def percent(part: int, whole: int) -> float | None:
     """None of nothing."""
     return 100 * part / whole if whole else None
@@ -55,8 +57,3 @@ def apart(figure: Figure) -> str:
         return NOTHING
     difference = figure.measured - figure.predicted
     return f"{'+' if difference > 0 else ''}{number(difference)}"
-
-
-def listed(names: list[str]) -> str:
-    """`a`, `a and b`, `a, b and c`."""
-    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)

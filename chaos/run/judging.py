@@ -10,7 +10,7 @@ from chaos.checkers import lost_writes, reads
 from chaos.checkers.last_write_wins import lost_updates
 from chaos.checkers.rules import standard
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.support.messages import counted
+from chaos.checkers.support.messages import counted, listed
 from chaos.experiments.experiment import Experiment
 from chaos.model.arrivals import unlike_plan
 from chaos.model.findings import (
@@ -26,7 +26,6 @@ from chaos.model.findings import (
 from chaos.model.links import PAST, CutKind
 from chaos.model.recording import LATE, Outcome, Recording, Trial
 from chaos.report.notes import Notes
-from chaos.report.words import listed
 
 AS_PREDICTED: Final = "what was measured is what was predicted"
 SENT: Final = "the lab sent what it meant to send"

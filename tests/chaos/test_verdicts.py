@@ -21,7 +21,7 @@ PASS, FAIL, INVALID = 0, 1, 3
 
 PREDICTED = "what was measured is what was predicted"
 LOST = "no acknowledged write is lost"
-OVERLAP = "where R + W is above N, no read misses what was acknowledged before"
+OVERLAP = "with strict quorums and R + W > N, no read misses an acknowledged write"
 SIBLINGS = "siblings are exactly the writes that nobody replaced"
 EQUAL = "replicas converge without reads"
 REFUSED = "what failed for certain is never seen"

@@ -1,27 +1,19 @@
-"""How a rule says what it found: one sentence with numbers, and few operations that show it."""
+"""How a rule reports: one sentence with numbers, and the breaches that it found."""
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from chaos.model.findings import RuleOutcome, Verdict
-from chaos.model.recording import Operation, Trial
+from chaos.model.findings import Breach, RuleOutcome, Verdict
+from chaos.model.recording import Action, Operation, Trial
+
+__all__ = ["Breach", "at", "counted", "listed", "ruled", "told"]
 
 TOLD_MAX: Final = 3
-"""So many of what was found are told in words; of the rest, how many there are."""
+"""Breaches that the sentence spells out; it counts the rest."""
 
 EVIDENCE_MAX: Final = 8
 
-
-class Breach(NamedTuple):
-    """One thing that must not be.
-
-    Attributes:
-        said: what is wrong, in words that stand for themselves.
-        operations: indexes of those that show it.
-    """
-
-    said: str
-    operations: tuple[int, ...] = ()
+_NOUNS: Final = {Action.GET: "read", Action.PUT: "write"}
 
 
 def ruled(
@@ -29,24 +21,25 @@ def ruled(
     trial: Trial,
     *,
     kept: str,
-    broken: str,
-    breaches: Sequence[Breach],
+    broken: str = "",
+    breaches: Sequence[Breach] = (),
     unknown: Sequence[str] = (),
     is_safety: bool = False,
 ) -> RuleOutcome:
-    """The outcome of a rule.
+    """The outcome of a rule in a trial.
 
     Args:
         rule: its name.
-        trial: where.
+        trial: where it was checked.
         kept: what to say if there is no breach.
-        broken: what the breaches are, to follow their number: `acknowledged writes are lost`.
-        breaches: what was found.
-        unknown: what could not be looked at, in words; if there is any, nothing is concluded but
-            that safety was broken.
+        broken: follows the number of breaches: `of 9 writes were lost`. Optional.
+        breaches: what was found, the clearest first.
+        unknown: what could not be checked. If there is any, the outcome is INVALID unless a safety
+            rule is broken.
         is_safety: see `RuleOutcome`.
     """
-    found = f"{len(breaches)} {broken}: {_few([breach.said for breach in breaches])}"
+    found = _few([breach.said for breach in breaches])
+    found = f"{len(breaches)} {broken}: {found}" if broken else found
     said = found if breaches else kept
     verdict = Verdict.FAIL if breaches else Verdict.PASS
     if unknown:
@@ -60,27 +53,33 @@ def ruled(
         said=said,
         evidence=tuple(evidence)[:EVIDENCE_MAX],
         is_safety=is_safety,
+        breaches=tuple(breaches),
     )
 
 
-def told(operation: Operation) -> str:
-    """An operation, so that it can be found again: `put 12 of c1 (1.204 s)`."""
-    return (
-        f"{operation.action} {operation.index} of {operation.client} ({operation.invoked_s:.3f} s)"
-    )
+def told(operation: Operation, *, timed: bool = True) -> str:
+    """Names a request: `write #12 of k7 through n1 at 1.204 s`; 12 is its index."""
+    noun = _NOUNS.get(operation.action, operation.action)
+    said = f"{noun} #{operation.index} of {operation.key} through {operation.node}"
+    return f"{said} at {operation.invoked_s:.3f} s" if timed else said
 
 
 def at(place: tuple[str, str]) -> str:
-    """An object's name, by bucket and key."""
+    """`bucket/key`."""
     return "/".join(place)
 
 
 def counted(number: int, noun: str) -> str:
     """`1 read`, `2 reads`."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+    return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
+
+
+def listed(names: Sequence[str]) -> str:
+    """`a`, `a and b`, `a, b and c`."""
+    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
 
 
 def _few(sentences: Sequence[str]) -> str:
     more = len(sentences) - TOLD_MAX
-    listed = "; ".join(sentences[:TOLD_MAX])
-    return f"{listed}; and {more} more" if more > 0 else listed
+    first = "; ".join(sentences[:TOLD_MAX])
+    return f"{first}; and {more} more" if more > 0 else first

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import Availability, Table
 from chaos.report.style import (
     ANSWERED,
@@ -18,7 +19,7 @@ from chaos.report.style import (
     panel,
     sheet,
 )
-from chaos.report.words import NOTHING, counted, number
+from chaos.report.words import NOTHING, number
 
 _CELL_IN = 0.38
 _NAMES_IN = 1.35

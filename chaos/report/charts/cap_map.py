@@ -11,9 +11,10 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import CapDot, Table
 from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet
-from chaos.report.words import clean, counted, number
+from chaos.report.words import clean, number
 
 QUIET: Final = "none"
 """The fault of the trial in which nothing was broken."""

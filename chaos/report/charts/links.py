@@ -7,6 +7,7 @@ from itertools import pairwise
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
+from chaos.checkers.support.messages import counted, listed
 from chaos.model.links import PAST, Carries, CutKind, Way, unanswered
 from chaos.model.recording import Fault, Trial
 from chaos.report.style import (
@@ -25,7 +26,7 @@ from chaos.report.style import (
     sheet,
 )
 from chaos.report.times import Span, quantile, span_of, until_s
-from chaos.report.words import counted, listed, number
+from chaos.report.words import number
 
 _DIRECTED = re.compile(r"(?P<source>[^>]+?)(?P<way>-?)>(?P<target>\S+)(?: \((?P<carries>\w+)\))?")
 _NODES_MAX = 9

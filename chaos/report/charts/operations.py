@@ -8,6 +8,7 @@ from matplotlib.axes import Axes
 from matplotlib.colors import ListedColormap
 from matplotlib.ticker import FuncFormatter
 
+from chaos.checkers.support.messages import counted, listed
 from chaos.model.recording import Operation, Outcome, Trial
 from chaos.report.charts.shading import shade
 from chaos.report.notes import Notes
@@ -25,7 +26,7 @@ from chaos.report.style import (
     stacked,
 )
 from chaos.report.times import Bins, from_s, load_of, modes_of, until_s
-from chaos.report.words import clean, counted, listed
+from chaos.report.words import clean
 
 _COLUMNS_MAX = 220
 _HEIGHT_IN_MAX = 6.5

@@ -4,10 +4,11 @@ from typing import Final
 
 from matplotlib.axes import Axes
 
+from chaos.checkers.support.messages import counted
 from chaos.model.recording import Fault, Trial
 from chaos.report.style import EDGE, FAULT_COLOURS, INK, MUTED, SHADE, Row, Tips
 from chaos.report.times import Span, fault_spans, span_of, until_s
-from chaos.report.words import clean, counted, number, short
+from chaos.report.words import clean, number, short
 
 _SHOWN_MARKS: Final[dict[str, str]] = {
     "settled": "nodes know",

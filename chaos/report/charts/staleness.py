@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, NullLocator
 
+from chaos.checkers.support.messages import counted
 from chaos.model.findings import StalenessCurve, StalenessPoint, Table
 from chaos.report.style import (
     MUTED,
@@ -17,7 +18,7 @@ from chaos.report.style import (
     panel,
     sheet,
 )
-from chaos.report.words import counted, number
+from chaos.report.words import number
 
 _HEIGHT_IN = 3.0
 _Z = 1.96

@@ -29,7 +29,7 @@ def test_one_replica_that_differs_fails() -> None:
     told.ends(on=["n2"])
     outcome = _check(told)
     assert outcome.verdict is Verdict.FAIL
-    assert "b/k differs between its primaries" in outcome.said
+    assert "b/k differs between n2 and its other primaries" in outcome.said
     assert "n2 nothing" in outcome.said
 
 

@@ -20,10 +20,10 @@ def test_sums_that_agree_pass_with_their_numbers() -> None:
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"stored": 9}, "2 vanished"),
-        ({"delivered": 6}, "2 more went than were stored"),
-        ({"stored": 8, "held": 1}, "1 are still held in the end"),
-        ({"stored": 8, "expired": 1}, "1 went undelivered"),
+        ({"stored": 9}, "2 hints vanished"),
+        ({"delivered": 6}, "2 more hints were removed than were stored"),
+        ({"stored": 8, "held": 1}, "1 hint still held in the end"),
+        ({"stored": 8, "expired": 1}, "1 hint expired"),
     ],
 )
 def test_sums_that_do_not_agree_fail(changes: dict[str, int], said: str) -> None:

@@ -35,7 +35,7 @@ def test_a_failed_write_on_any_disk_is_found() -> None:
     told.ends(write, on=["n4"])
     outcome = _check(told)
     assert outcome.evidence == (write.index,)
-    assert "failed, and it is on n4" in outcome.said
+    assert "refused, and it is on n4" in outcome.said
 
 
 def test_a_failure_with_replicas_that_hold_it_is_none() -> None:

@@ -21,7 +21,7 @@ def test_blind_writes_at_the_same_time_must_all_be_there() -> None:
     outcome = lost_writes.check(told.trial())
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (x.index,)
-    assert outcome.said == "1 of 2 acknowledged writes are lost: put 0 of c1 (1.000 s) to b/k"
+    assert outcome.said.startswith("1 of 2 acknowledged writes lost: write #0 of k through n1")
 
 
 def test_a_write_may_be_replaced_by_one_that_knew_it_even_at_second_hand() -> None:

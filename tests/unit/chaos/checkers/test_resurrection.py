@@ -18,7 +18,7 @@ def test_what_an_acknowledged_write_replaced_is_gone() -> None:
     told.ends(x)
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index, y.index))
-    assert "put 0 of c1 (1.000 s) is back in b/k after put 2 of c1" in outcome.said
+    assert outcome.breaches[0].operations == (0, 2)
 
 
 def test_what_an_acknowledged_delete_removed_is_gone() -> None:

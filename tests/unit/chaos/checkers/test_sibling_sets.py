@@ -46,7 +46,7 @@ def test_a_write_that_an_acknowledged_one_replaced_is_a_false_sibling() -> None:
     told.ends(x, y)
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
-    assert "is kept in b/k, but was replaced" in outcome.said
+    assert "though it was replaced" in outcome.said
 
 
 def test_a_write_that_an_unknown_one_replaced_is_a_false_sibling_only_if_that_is_there() -> None:

@@ -42,7 +42,7 @@ def test_an_item_returns_from_the_cart_of_who_had_not_seen_it_go() -> None:
     what, why = findings.tables
     assert what.rows[0] == ("siblings, sloppy 2/2", "4", "0", "1", "1", "2")
     assert why.rows[0][1] == "1 of k"
-    assert "of c4 (12.010 s) on side B" in why.rows[0][3]
+    assert "through n4 at 12.010 s on side B" in why.rows[0][3]
 
 
 def test_what_brought_it_back_is_named() -> None:

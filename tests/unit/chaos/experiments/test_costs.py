@@ -61,7 +61,7 @@ def test_a_set_with_siblings_that_lost_an_addition_fails() -> None:
     outcome = nothing_lost(sets(element(2, "y")))
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (1,)
-    assert "that of put 1 of c1" in outcome.said
+    assert "write #1 of k" in outcome.said
 
 
 def test_where_nothing_was_added_nothing_is_proved() -> None:

@@ -57,7 +57,7 @@ def test_clocks_lose_and_siblings_keep() -> None:
 def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
     outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), KEPT)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("2 acknowledged additions are gone: 2, by put ")
+    assert outcome.said.startswith("2 acknowledged additions are gone: 2, by write ")
     assert outcome.evidence
 
 
@@ -84,7 +84,7 @@ def test_the_table_counts_as_the_protocol_does() -> None:
     assert what.rows[0][1:] == ("5", "4", "3", "1", "0", "80.0", "25.0", "1")
     assert what.rows[-1][1:] == ("3", "3", "3", "0", "0", "100.0", "0.0", "1")
     assert why.rows[0][1:4] == ("1", "1", "0")
-    assert why.rows[0][4].endswith("(12.010 s) on side B hid 1")
+    assert why.rows[0][4].endswith("12.010 s on side B hid 1")
 
 
 def test_a_loss_is_drawn_with_the_write_that_hid_it() -> None:

@@ -36,7 +36,7 @@ def test_a_cluster_that_answers_again_passes() -> None:
 def test_a_cluster_that_stays_silent_fails_and_says_who_asked() -> None:
     outcome = recovered(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("10 of 100 requests were not answered: get 90 of c1")
+    assert outcome.said.startswith("10 of 100 requests were not answered: read #90")
     assert outcome.evidence[0] == 90
 
 

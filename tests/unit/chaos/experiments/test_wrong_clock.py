@@ -95,7 +95,7 @@ def test_a_write_that_loses_against_what_its_node_had_seen_is_the_stores_fault()
     connected(sets, last_stays=False)
     outcome = rule(concluded(sets), ORDERED)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("1 later writes lost against what their node had seen: put ")
+    assert outcome.said.startswith("1 later writes lost against what their node had seen: write ")
 
 
 def test_nothing_replaced_through_the_slow_node_proves_nothing() -> None:

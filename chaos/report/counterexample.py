@@ -1,0 +1,248 @@
+"""One breach of a rule, told with what the recording knows around it.
+
+A rule names the requests, or the key and the node (`Breach`). This adds the key's history, the
+faults in force, and what each node held in the end. Together they point at a part of the store: a
+write that is on every replica and was missed was read wrongly, one that is on none was lost.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.messages import at, counted, listed, told
+from chaos.model.findings import Breach, Judgement, RuleOutcome, deciding
+from chaos.model.recording import Action, Fault, Operation, Outcome, Recording, Trial
+from chaos.report.words import short
+
+_NEIGHBOURS: Final = 2
+"""Requests for the key that are shown before and after each one that the rule names."""
+
+_CHANGES_MAX: Final = 8
+_TOGETHER_S: Final = 0.25
+"""Faults that begin or end within this time are told as one event."""
+
+_MARKS: Final = {
+    "ordered": "the members change, and partitions begin to move",
+    "moved": "all partitions have moved",
+}
+_WORK: Final = {
+    "hints stored": ("hints_stored_total",),
+    "hints delivered": ("hints_delivered_total",),
+    "read repairs": READ_REPAIRS,
+    "keys repaired by anti-entropy": MENDED,
+    "keys copied to new replicas": ("move_keys_copied_total",),
+    "tombstones collected": ("tombstones_collected_total",),
+}
+
+
+class Event(NamedTuple):
+    """A line of the timeline; `kind` is `fault`, `request`, or `breach` if the rule names it."""
+
+    at_s: float
+    kind: str
+    said: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Counterexample:
+    """The first breach of a rule; `facts` are sentences by their heading."""
+
+    rule: str
+    trial: str
+    said: str
+    facts: dict[str, str]
+    events: tuple[Event, ...]
+
+
+def counterexamples(recording: Recording, judgement: Judgement) -> list[Counterexample]:
+    """One for each rule that decides a FAIL and names a key or a request."""
+    trials = {trial.name: trial for trial in recording.trials}
+    found: dict[str, Counterexample] = {}
+    for outcome in deciding(judgement.findings.rules):
+        breaches = [one for one in outcome.breaches if one.place or one.operations or one.read]
+        if breaches and outcome.trial in trials and outcome.rule not in found:
+            found[outcome.rule] = _Case(trials[outcome.trial], breaches).told(outcome)
+    return list(found.values())
+
+
+class _Case:
+    """The first of some breaches, in its trial.
+
+    Attributes:
+        named: the requests that the rule names, in the order in which they were sent.
+        history: all requests for the key.
+        last: the last of `named`; if there is none, the key's last acknowledged write.
+    """
+
+    def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
+        self.trial, self.breaches, self.breach = trial, breaches, breaches[0]
+        self._by_index = {one.index: one for one in trial.operations}
+        self.named = self._requests(self.breach)
+        self.place = self.breach.place or self.named[-1].place
+        self.history = [one for one in trial.operations if one.place == self.place]
+        self.acked = [one for one in self.history if one.is_write and one.outcome is Outcome.OK]
+        self.last = next(reversed(self.named or self.acked), None)
+
+    def _requests(self, breach: Breach) -> list[Operation]:
+        named = [self._by_index[index] for index in breach.operations]
+        named += [breach.read] if breach.read else []
+        return sorted(named, key=lambda one: one.invoked_s)
+
+    def told(self, outcome: RuleOutcome) -> Counterexample:
+        facts = {
+            "key": self._key(),
+            "node": self.breach.node,
+            **(self._around(self.last) if self.last else {}),
+            "held in the end": self._held(),
+            "all cases": self._all_cases(),
+        }
+        return Counterexample(
+            rule=outcome.rule,
+            trial=self.trial.name,
+            said=self.breach.said,
+            facts={name: said for name, said in facts.items() if said},
+            events=tuple(sorted(self._events())),
+        )
+
+    def _key(self) -> str:
+        head = self.trial.head
+        said = [at(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
+        when = "" if head.mark_s("ordered") is None else " after the move"
+        said += [
+            f"primaries{when} {' '.join(one.primaries)}"
+            for one in head.placements
+            if (one.bucket, one.key) == self.place
+        ]
+        return ", ".join(said)
+
+    def _around(self, last: Operation) -> dict[str, str]:
+        before = [one for one in self.acked if one.returned_s < last.invoked_s]
+        missed = [one for one in before if one in self.named] or before
+        facts = {
+            "node": self.breach.node or f"{last.node} was asked",
+            "request": told(last),
+            "answer": self._answer(last),
+            "acknowledged before": "nothing",
+            "the cluster then": self._cluster(last),
+        }
+        if missed:
+            write = missed[-1]
+            earlier = _duration(last.invoked_s - write.returned_s)
+            facts["acknowledged before"] = f"{told(write)}, {earlier} earlier"
+            if write in self.named:
+                facts["the cluster at that write"] = self._cluster(write)
+        # What a write left behind shows only in the end.
+        until_s = self.trial.head.duration_s if last.is_write else last.returned_s
+        from_s = (self.named or [last])[0].invoked_s
+        work = {name: rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()}
+        done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
+        facts["background work"] = done and f"of all keys, {from_s:.1f} to {until_s:.1f} s: {done}"
+        return facts
+
+    def _answer(self, one: Operation) -> str:
+        status = f"{one.status or 'no status'} after {_duration(one.returned_s - one.invoked_s)}"
+        if one.outcome is not Outcome.OK:
+            effect = "refused" if one.outcome is Outcome.FAIL else "outcome unknown"
+            return f"{status}, {effect}: {one.error}"
+        if one.is_write:
+            return f"{status}, acknowledged"
+        return f"{status}, {self._values(one.shown or ())}"
+
+    def _values(self, texts: Sequence[str]) -> str:
+        writes = {one.written: one for one in self.history if one.action is Action.PUT}
+        names = [
+            f"the value of write #{writes[text].index}" if text in writes else repr(short(text, 80))
+            for text in texts[:4]
+        ]
+        return listed(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
+
+    def _cluster(self, one: Operation) -> str:
+        """The faults in force during a request, and the nearest before and after it."""
+        head = self.trial.head
+        active = [
+            fault.said
+            for fault in head.faults
+            if fault.began.from_s <= one.returned_s and _end_s(fault) >= one.invoked_s
+        ]
+        said = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
+        ordered_s, moved_s = head.mark_s("ordered"), head.mark_s("moved") or head.duration_s
+        if ordered_s is not None and ordered_s <= one.returned_s <= moved_s:
+            said.append("Partitions were moving.")
+        changes = self._changes()
+        if earlier := [event for event in changes if event.at_s < one.invoked_s]:
+            ago = _duration(one.invoked_s - earlier[-1].at_s)
+            said.append(f"{ago} before the request: {earlier[-1].said}.")
+        if later := [event for event in changes if event.at_s > one.returned_s]:
+            ahead = _duration(later[0].at_s - one.returned_s)
+            said.append(f"{ahead} after the answer: {later[0].said}.")
+        return " ".join(said)
+
+    def _changes(self) -> list[Event]:
+        """When faults began and ended, and when the members changed."""
+        head = self.trial.head
+        begun = [(fault.began.from_s, fault.said) for fault in head.faults]
+        ended = [(_end_s(f), f.said) for f in head.faults if f.ended and f.ended != f.began]
+        events = [Event(m.at_s, "fault", _MARKS[m.name]) for m in head.marks if m.name in _MARKS]
+        for moments, form in ((begun, "{}"), (ended, "end of “{}”")):
+            groups: list[tuple[float, list[str]]] = []
+            for at_s, said in sorted(moments):
+                if not groups or at_s - groups[-1][0] > _TOGETHER_S:
+                    groups.append((at_s, []))
+                groups[-1][1].append(said)
+            events += [Event(at_s, "fault", form.format("; ".join(all_))) for at_s, all_ in groups]
+        return sorted(events)
+
+    def _held(self) -> str:
+        nodes: dict[tuple[str, str | None], list[str]] = defaultdict(list)
+        for state in self.trial.final:
+            if (state.bucket, state.key) == self.place and (state.primary or state.digest):
+                texts = [value.text for value in state.values if not value.deleted]
+                said = self._values(texts) if state.digest else "nothing"
+                if len(texts) < len(state.values):
+                    said = f"{said} and a tombstone" if texts else "a tombstone"
+                nodes[said, state.digest].append(state.node)
+        held = [f"{' '.join(names)}: {said}" for (said, _), names in nodes.items()]
+        if len({said for said, _ in nodes}) < len(nodes):
+            held.append("copies with the same values differ in their metadata or version vector")
+        return "; ".join(held)
+
+    def _all_cases(self) -> str:
+        """What the breaches have in common, which tells one cause from another."""
+        last = [named[-1] for breach in self.breaches if (named := self._requests(breach))]
+        places = {one.place for one in last} | {one.place for one in self.breaches if one.place}
+        said = [f"{len(self.breaches)} in this trial, on {counted(len(places), 'key')}"]
+        if last:
+            sent_s = [one.invoked_s for one in last]
+            said += [
+                f"sent from {min(sent_s):.2f} to {max(sent_s):.2f} s",
+                f"in mode {listed(sorted({one.mode for one in last}))}",
+                f"through {' '.join(sorted({one.node for one in last}))}",
+            ]
+        if nodes := sorted({one.node for one in self.breaches if one.node}):
+            said.append(f"found on {' '.join(nodes)}")
+        return ", ".join(said) if len(self.breaches) > 1 else ""
+
+    def _events(self) -> Iterator[Event]:
+        anchors = self.named or self.acked[-1:]
+        shown = list(anchors)
+        for position, one in enumerate(self.history):
+            if one in anchors:
+                shown += self.history[max(0, position - _NEIGHBOURS) : position + _NEIGHBOURS + 1]
+        for one in dict.fromkeys(shown):
+            replacing = "" if one.based_on is None else f" with the context of #{one.based_on}"
+            said = f"{told(one, timed=False)}{replacing}: {self._answer(one)}"
+            yield Event(one.invoked_s, "breach" if one in self.named else "request", said)
+        yield from sorted(
+            self._changes(),
+            key=lambda event: min((abs(event.at_s - one.invoked_s) for one in anchors), default=0),
+        )[:_CHANGES_MAX]
+
+
+def _end_s(fault: Fault) -> float:
+    return float("inf") if fault.ended is None else fault.ended.until_s
+
+
+def _duration(seconds: float) -> str:
+    return f"{1000 * seconds:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"

@@ -1,0 +1,89 @@
+"""A FAIL names its rule and shows one case: key, node, answer, what came before, the faults."""
+
+from msgspec.structs import replace
+
+from chaos.checkers import convergence, lost_writes, overlap
+from chaos.model.findings import Findings, RuleOutcome, Verdict, verdict_on
+from chaos.model.recording import HeldValue
+from chaos.report.counterexample import counterexamples
+from chaos.report.gallery import Gallery
+from chaos.report.page import page_of
+from chaos.report.words import banner
+from tests.unit.chaos.checkers.histories import Told, fault, marks
+from tests.unit.chaos.report.synthetic import judgement_of, recording_of
+from tests.unit.chaos.report.test_terminal import printed
+
+RECORDING, _ = recording_of(rate=5)
+
+
+def judged(told, *checks):
+    trial = told.trial()
+    rules = tuple(check(trial) for check in checks)
+    judgement = judgement_of(RECORDING, verdict_on(rules))
+    return replace(RECORDING, trials=(trial,)), replace(judgement, findings=Findings(rules=rules))
+
+
+def stale_read():
+    faults = (fault("cut", 0.5, 0.8, "n5"), fault("pause", 2.5, 9.0, "n2"))
+    told = Told(head={"faults": faults, "marks": marks(ordered=2.8, moved=7.0)})
+    write = told.write("x", key="k62", node="n1", at=(2.0, 2.1))
+    read = told.read(key="k62", node="n4", at=(3.0, 3.1))
+    told.operations[read.index] = replace(read, status=404)
+    told.ends(write, key="k62")
+    return told
+
+
+def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
+    [one] = counterexamples(*judged(stale_read(), overlap.check))
+    assert "b/k62" in one.facts["key"]
+    assert "n4" in one.facts["node"]
+    assert one.facts["answer"].startswith("404")
+    assert "#0" in one.facts["acknowledged before"]
+    assert "pause of n2" in one.facts["the cluster then"]
+    assert "moving" in one.facts["the cluster then"]
+    assert "cut of n5" not in one.facts["the cluster then"]
+    assert "No fault" in one.facts["the cluster at that write"]
+    assert one.facts["held in the end"] == "n1 n2 n3: the value of write #0"
+    assert [event.at_s for event in one.events if event.kind == "breach"] == [2.0, 3.0]
+
+
+def test_a_lost_write_is_told_with_the_crash_that_followed_it():
+    told = Told(head={"faults": tuple(fault("kill", 2.107, 4.0, n) for n in ("n1", "n2", "n3"))})
+    told.write("x", at=(2.0, 2.1))
+    [one] = counterexamples(*judged(told, lost_writes.check))
+    assert "7 ms after the answer: kill of n1; kill of n2; kill of n3" in "".join(
+        one.facts.values()
+    )
+    assert one.facts["held in the end"] == "n1 n2 n3: nothing"
+
+
+def test_replicas_that_differ_name_the_odd_node_and_what_differs():
+    told = Told()
+    write = told.write("x")
+    told.ends(write)
+    told.ends(HeldValue(text=write.written, modified_at_ms=5), on=["n2"])
+    [one] = counterexamples(*judged(told, convergence.check))
+    assert one.facts["node"] == "n2"
+    assert "metadata" in one.facts["held in the end"]
+
+
+def test_page_and_terminal_name_the_rule_in_the_banner_and_show_the_case():
+    recording, judgement = judged(stale_read(), lost_writes.check, overlap.check)
+    page = page_of(recording, judgement, Gallery(of_run=(), by_trial={}))
+    [line] = [line for line in page.splitlines() if 'class="verdict' in line]
+    assert "strict quorums" in line
+    assert lost_writes.RULE not in line
+    assert "b/k62" in page
+    lines = printed(recording, judgement)
+    assert "strict quorums" in lines[1]
+    assert any("b/k62" in line for line in lines)
+
+
+def test_the_banner_leaves_out_a_failure_that_a_spoiled_trial_explains():
+    rules = (
+        RuleOutcome(rule="sent", verdict=Verdict.INVALID, said="", trial="t"),
+        RuleOutcome(rule="quick", verdict=Verdict.FAIL, said="", trial="t"),
+        RuleOutcome(rule="kept", verdict=Verdict.FAIL, said="", trial="t", is_safety=True),
+    )
+    assert banner(Verdict.FAIL, rules) == "Broken: “kept”."
+    assert "“sent”" in banner(Verdict.INVALID, rules[:2])
