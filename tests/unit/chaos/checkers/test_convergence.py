@@ -30,7 +30,7 @@ def test_one_replica_that_differs_fails() -> None:
     outcome = _check(told)
     assert outcome.verdict is Verdict.FAIL
     assert "b/k differs between n2 and its other primaries" in outcome.said
-    assert "n2 nothing" in outcome.said
+    assert outcome.breaches[0].node == "n2"
 
 
 def test_a_deleted_object_that_is_being_forgotten_is_equal() -> None:
