@@ -72,6 +72,7 @@ class Api:
         self.buckets = Buckets(node)
         self.objects = Objects(node, self.buckets)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
+        self.identified = node.request_log.identified
         self.cluster = Cluster(node)
         self.admin = Admin(node, self.buckets)
         self._passwords = PasswordChecks(secret_bytes)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from dynamo.client.answers import Answer, is_served
 from dynamo.client.errors import BadAnswer, Unsupported
-from dynamo.client.headers import RECEIPT, SESSION, TTL
+from dynamo.client.headers import RECEIPT, SESSION, TTL, id_header
 from dynamo.client.listing import Listing
 from dynamo.client.loading import Loads
 from dynamo.client.network.connections import Connections
@@ -82,6 +82,8 @@ class BucketRequests:
             request = replace(
                 request, headers={**request.headers, SESSION: ",".join(sent) or "new"}
             )
+        if (request_id := options.get("request_id")) is not None:
+            request = replace(request, headers={**request.headers, **id_header(request_id)})
         answer = await self._traced(request, options.get("timeout_s"))
         if session is not None and is_served(answer):
             if SESSION not in answer.headers:

@@ -18,6 +18,7 @@ VCLOCK = "x-riak-vclock"
 DELETED = "x-riak-deleted"
 EPOCH = "x-dynamo-epoch"
 RECEIPT = "x-dynamo-replicas"
+REQUEST_ID = "x-request-id"
 SESSION = "x-dynamo-session"
 TTL = "x-dynamo-ttl"
 PRIMARIES = "x-dynamo-primaries"
@@ -51,6 +52,16 @@ def write_headers(value: Value, context: Context | None) -> dict[str, str]:
     for name, text in headers.items():
         _check(name, text)
     return headers
+
+
+def id_header(request_id: object) -> dict[str, str]:
+    """The header with the id of a request, which may be a UUID or a number too.
+
+    Raises:
+        BadRequest: it cannot be sent in a header.
+    """
+    _check(REQUEST_ID, str(request_id))
+    return {REQUEST_ID: str(request_id)}
 
 
 def read_value(headers: Mapping[str, str], body: bytes) -> Value:

@@ -15,11 +15,13 @@ class KeyOptions(TypedDict, total=False):
         sloppy_quorum: whether stand-ins count.
         timeout_s: the limit for all attempts together; by default the client's.
         session: a read shows at least what this session has written or read before.
+        request_id: the nodes log the request under this id.
     """
 
     sloppy_quorum: bool | None
     timeout_s: float | None
     session: Session | None
+    request_id: str | None
 
 
 class ReadOptions(KeyOptions, total=False):
@@ -66,7 +68,7 @@ class UpdateOptions(ReadOptions, PutOptions, total=False):
 
 _O = TypeVar("_O", bound=KeyOptions)
 
-_NO_PARAMETERS = frozenset({"timeout_s", "session"})
+_NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id"})
 
 
 def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:

@@ -11,7 +11,9 @@ T = TypeVar("T")
 
 Headers = Mapping[str, str]
 
-VARYING: Final = frozenset({b"content-length", b"x-riak-vclock", b"x-dynamo-session"})
+VARYING: Final = frozenset(
+    {b"content-length", b"x-riak-vclock", b"x-dynamo-session", b"x-request-id"}
+)
 """The headers that differ from one request of a client to the next."""
 
 _UNKNOWN: Final = Origin("", is_local=False, is_encrypted=False)

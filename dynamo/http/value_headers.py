@@ -20,6 +20,7 @@ Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
 
 VCLOCK = "X-Riak-Vclock"
+REQUEST_ID = "X-Request-Id"
 SESSION = "X-Dynamo-Session"
 IF_NOT_MODIFIED = "X-Riak-If-Not-Modified"
 

@@ -50,6 +50,7 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
+from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
@@ -89,6 +90,7 @@ class Assembly(ABC):
         figures: what the parts count and measure, and the doors.
         statistics: takes the figures of the doors, and reports all.
         reports: about this node and about the cluster, for operators.
+        request_log: logs single requests.
         user_publisher: publishes changes of users.
         removal: removes other nodes.
         gate: refuses strangers, disks from the past and removed nodes.
@@ -191,6 +193,10 @@ class Assembly(ABC):
         self.forwarded = ForwardedWrites(
             self.view.me, self.coordinator.forwarded, self._tasks, is_serving=lambda: self.serving
         )
+        self.request_log = RequestLog(
+            self.view, self.replica, self._send, self._loop.time, self.stopwatch_s
+        )
+        self.coordinator.on_notable.append(self.request_log.on_notable)
         self.listing = self._make_listing()
         self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
@@ -214,6 +220,7 @@ class Assembly(ABC):
             self.upgrade,
             self._searching,
             self.forwarded,
+            self.request_log,
             self.listing,
             self.bucket_types,
             *self.maintenance.parts,

@@ -18,7 +18,7 @@ from dynamo.http.resources.admin import (
     HINTS_WAIT_S_DEFAULT,
     HINTS_WAIT_S_MAX,
 )
-from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
+from dynamo.http.value_headers import IF_NOT_MODIFIED, REQUEST_ID, SESSION, VCLOCK
 
 _QUORUM: Final[Json] = {
     "oneOf": [
@@ -153,6 +153,11 @@ _HEADERS: Final = (
         " or written. Several tokens are separated by commas.",
         {"type": "string", "examples": ["new"]},
     ),
+    _header(
+        REQUEST_ID,
+        "The request is logged under this id, here and on the replicas of its key.",
+        {"type": "string", "examples": ["checkout-4711"]},
+    ),
     _header("If-None-Match", "Go on only if none of these tags is there.", _TAGS),
     _header("If-Match", "Go on only if one of these tags is there.", _TAGS),
     _header("If-Modified-Since", "Show only what is newer.", _DATE),
@@ -198,7 +203,7 @@ PARAMETERS: Final[Mapping[str, Json]] = {
 CONDITIONS: Final = ("If-None-Match", "If-Match", "If-Unmodified-Since")
 READING: Final = ("r", "pr", "node_confirms", "basic_quorum", "notfound_ok")
 WRITING: Final = ("w", "dw", "pw", "node_confirms", "sync_on_write", "asis")
-ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION)
+ANY_OBJECT: Final = ("n_val", "sloppy_quorum", "timeout", "trace", SESSION, REQUEST_ID)
 EXPIRING: Final = ("ttl_s", "ttl_jitter")
 DESCRIBING: Final = (
     "Content-Encoding",

@@ -7,7 +7,8 @@ and nothing else (Dynamo 4.4).
 With `?trace=true` the answer has a receipt in `X-Dynamo-Replicas`. It is sent once every replica
 has answered or failed, or when the request's time runs out.
 
-A request with a token in `X-Dynamo-Session` is answered with the next token.
+A request with a token in `X-Dynamo-Session` is answered with the next token. One with an
+`X-Request-Id` is logged under that id.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.objects import Trace
+from dynamo.core.ids import Key
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import DynamoError
 from dynamo.http.flow.bodies import BodyReader
@@ -27,7 +29,7 @@ from dynamo.http.reply import Reply, at_once, receipt_line, text
 from dynamo.http.request import Request
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
-from dynamo.http.value_headers import SESSION
+from dynamo.http.value_headers import REQUEST_ID, SESSION
 
 _MISSING_CONTENT_TYPE = text(400, "Missing Content-Type request header")
 
@@ -72,6 +74,8 @@ class Objects:
                 wanted.check_without_ttl()
         if SESSION in request.headers:
             handle = partial(self._in_session, handle)
+        if REQUEST_ID in request.headers:
+            handle = partial(self._identified, handle)
         if wanted.trace:
             return self._traced(handle, request, target, wanted)
         return handle(request, target, wanted, None)
@@ -88,6 +92,19 @@ class Objects:
         session = self._api.objects.session(request.headers[SESSION])
         reply = await handle(request, target, replace(wanted, session=session), trace)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")
+
+    def _identified(
+        self,
+        handle: Handle,
+        request: Request,
+        target: Target,
+        wanted: Parameters,
+        trace: Trace | None,
+    ) -> Awaitable[Reply]:
+        """Call `handle`, and log the request under its id."""
+        key = Key(target.bucket_type, target.bucket, target.key)
+        answer = partial(handle, request, target, wanted, trace)
+        return self._api.identified(request.headers[REQUEST_ID], request.method, key, answer)
 
     async def _traced(
         self, handle: Handle, request: Request, target: Target, wanted: Parameters

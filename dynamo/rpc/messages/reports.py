@@ -1,6 +1,12 @@
 """Reports for operators."""
 
-from dynamo.rpc.messages.base import Fence, Reply, Request, reply, request
+from typing import Annotated
+
+import msgspec
+
+from dynamo.rpc.messages.base import Done, Fence, Reply, Request, reply, request
+
+REQUEST_ID_CHARS_MAX = 128
 
 
 @reply(112)
@@ -21,3 +27,17 @@ class AskReport(Request[ReportMade]):
 
     name: str
     key: bytes
+
+
+@request(51, fence=Fence.NONE, is_write=False, level=2)
+class LogRequest(Request[Done]):
+    """Asks a replica to log the id of a client's request, with the version that it holds.
+
+    Attributes:
+        key: encoded.
+        stands_in_for: the primary whose hint the receiver keeps; "" if it is a primary.
+    """
+
+    request_id: Annotated[str, msgspec.Meta(max_length=REQUEST_ID_CHARS_MAX)]
+    key: bytes
+    stands_in_for: str

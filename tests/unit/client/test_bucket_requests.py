@@ -84,3 +84,12 @@ async def test_a_read_that_ignored_the_session_is_not_returned(answer, error):
 def test_a_token_that_cannot_be_sent_is_refused(cookie):
     with pytest.raises(BadRequest):
         Session(cookie)
+
+
+async def test_all_requests_of_an_operation_carry_its_id():
+    async with node(MISSING, STORED) as one, Client([one.url]) as client:
+        await client.bucket("b").update("k", lambda _: b"", request_id="r-1")
+        with pytest.raises(BadRequest):
+            await client.bucket("b").get("k", request_id="two\nlines")
+    assert [request.headers["x-request-id"] for request in one.requests] == ["r-1", "r-1"]
+    assert "request_id" not in one.requests[0].query

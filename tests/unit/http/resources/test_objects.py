@@ -640,3 +640,20 @@ async def test_waiting_for_a_receipt_ends_with_the_requests_time(talk, monkeypat
     async with asyncio.timeout(10):
         told = await talk.put(f"{K}?trace=true&timeout=20")
     assert (told.status, halves(told)) == (204, ["write"])
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("PUT", "/buckets/b/keys/k"),
+        ("POST", "/buckets/b/keys"),
+        ("GET", "/types/no/buckets/b/keys/k"),
+    ],
+)
+async def test_any_request_id_is_logged_and_changes_no_answer(talk, caplog, method, path):
+    caplog.set_level("INFO", "dynamo.node.reports.request_log")
+    plain = await talk.ask(method, path, PLAIN, b"v")
+    named = await talk.ask(method, path, {**PLAIN, "X-Request-Id": "\udcff" + "x" * 999}, b"v")
+    assert named.status == plain.status
+    logged = [record.request_id for record in caplog.records if record.msg == "request"]
+    assert logged == ["?" + "x" * 127]

@@ -1,0 +1,163 @@
+"""Logs slow and failed requests with their receipts, and requests with an id on all their replicas.
+
+An id does not travel with the reads and writes of its request, which share messages with others.
+When the request has ended, its node tells the nodes of the key, and each logs the version that it
+holds. So an id changes neither the path of a request nor its latency, and a proxy may give one to
+all requests.
+
+Keys are logged as their hash, because many are secrets, such as the ids of sessions.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from dynamo.core.cluster.ring import Slot, hash_of
+from dynamo.core.figures import Count, Figure
+from dynamo.core.ids import Key, decode_key, encode_key
+from dynamo.core.receipts import encode_receipt, version_tag
+from dynamo.errors import BadRequest, DynamoError
+from dynamo.node.calls import DONE, Send
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.replica.replica import Replica
+from dynamo.node.requests.slow_requests import Notable
+from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
+
+log = logging.getLogger(__name__)
+
+IDS_PER_S_MAX: Final = 20
+"""Of requests with an id. Slow and failed ones are logged beyond that, as `Observers` allows."""
+
+ANONYMOUS_PER_S_MAX: Final = 1
+"""Of slow requests without an id, and of failed ones."""
+
+_TELL_S_MAX: Final = 2.0
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
+class _Running:
+    request_id: str
+    is_notable: bool = False
+
+
+class RequestLog(Part):
+    """Writes the lines about single requests into this node's log."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        replica: Replica,
+        send: Send,
+        clock_s: Callable[[], float],
+        stopwatch_s: Callable[[], float],
+    ) -> None:
+        self._view = view
+        self._replica = replica
+        self._send = send
+        self._clock_s = clock_s
+        self._stopwatch_s = stopwatch_s
+        # By task: a context variable would pass into the jobs and timers that a request starts.
+        self._running: dict[object, _Running] = {}
+        self._second = 0
+        self._lines: dict[str, int] = {}
+        self._skipped = 0
+
+    def handlers(self) -> Handlers:
+        return {LogRequest: self._log_replica}
+
+    def figures(self) -> Sequence[Figure]:
+        meaning = "slow, failed or identified requests beyond the log's limit for a second"
+        return (Count("request_logs_skipped", meaning, lambda: self._skipped),)
+
+    async def identified(
+        self, request_id: str, method: str, key: Key, request: Callable[[], Awaitable[_T]]
+    ) -> _T:
+        """Make a request that has an id, and log it here and on the nodes of its key."""
+        request_id = request_id[:REQUEST_ID_CHARS_MAX].encode(errors="replace").decode()
+        task, began_s, outcome = asyncio.current_task(), self._stopwatch_s(), {}
+        running = self._running[task] = _Running(request_id)
+        try:
+            return await request()
+        except DynamoError as error:
+            outcome = _failure(error)
+            raise
+        finally:
+            del self._running[task]
+            if running.is_notable or self._allows("request with an id", IDS_PER_S_MAX):
+                took_ms = round(1000 * (self._stopwatch_s() - began_s), 3)
+                fields = {"request_id": request_id, "method": method, **_named(key)}
+                log.info("request", extra={**fields, "took_ms": took_ms, **outcome})
+                self._tell_replicas(request_id, key)
+
+    def on_notable(self, request: Notable) -> None:
+        """Log a slow or failed read or write."""
+        message = "slow request" if request.error is None else "failed request"
+        fields: dict[str, object] = {}
+        if running := self._running.get(asyncio.current_task()):
+            running.is_notable = True
+            fields["request_id"] = running.request_id
+        elif not self._allows(message, ANONYMOUS_PER_S_MAX):
+            return
+        fields |= {"kind": request.kind, **_named(request.key)}
+        fields["took_ms"] = round(1000 * request.duration_s, 3)
+        if request.error is not None:
+            fields |= _failure(request.error)
+        log.info(message, extra={**fields, "receipt": encode_receipt(request.receipt)})
+
+    def _allows(self, message: str, per_s_max: int) -> bool:
+        if (second := int(self._clock_s())) != self._second:
+            self._second, self._lines = second, {}
+        lines = self._lines[message] = self._lines.get(message, 0) + 1
+        self._skipped += lines > per_s_max
+        return lines <= per_s_max
+
+    def _tell_replicas(self, request_id: str, key: Key) -> None:
+        if self._view.level >= LogRequest.level:
+            for node, stands_in_for in self._slots(key):
+                message = LogRequest(request_id, encode_key(key), stands_in_for or "")
+                self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
+
+    def _slots(self, key: Key) -> Sequence[Slot]:
+        properties = self._view.properties.of((key.bucket_type, key.bucket))
+        if properties is None or not (encoded := _encoded(key)):
+            return ()
+        sloppy = properties.read_quorum().sloppy
+        return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
+
+    def _log_replica(self, request: LogRequest, asked: Asked) -> None:
+        fields = {"request_id": request.request_id, "via": asked.node}
+        fields |= _named(decode_key(request.key))
+        if request.stands_in_for:
+            fields["stands_in_for"] = request.stands_in_for
+        get = ReplicaGet(request.key, request.stands_in_for, version_only=True)
+        try:
+            fields["version"] = version_tag(self._replica.get(get).data) or "none"
+        except DynamoError as error:
+            fields["error"] = str(error)
+        log.info("replica after request", extra=fields)
+        asked.respond(DONE)
+
+
+def _encoded(key: Key) -> bytes:
+    """Empty for a key that is not valid, or that its request has yet to draw."""
+    try:
+        return encode_key(key)
+    except BadRequest:
+        return b""
+
+
+def _named(key: Key) -> dict[str, str]:
+    if not (encoded := _encoded(key)):
+        return {}
+    bucket = b"/".join(key[:2]).decode(errors="replace")
+    return {"bucket": bucket, "key_hash": f"{hash_of(encoded):016x}"}
+
+
+def _failure(error: DynamoError) -> dict[str, object]:
+    return {"error": str(error), "definite": error.definite}
