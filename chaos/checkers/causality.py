@@ -1,14 +1,12 @@
-"""Which write was made in the knowledge of which: the order that the store has to respect.
+"""The causal order of writes, which the store has to respect.
 
-x < y means that y was submitted with a context that an operation returned whose shown values, or
-their ancestors, contained x. It is computed from what clients sent and were shown, and never from
-the store's own clocks: those are what is on trial.
+x precedes y (is *below* it) if y was sent with the context of an answer that showed x or a
+successor of x. The order follows from what clients sent and saw, never from the store's version
+vectors, which are under test.
 
-Three things leave doubt. Who is shown "deleted" is not told by which delete; a DELETE that sends no
-context covers whatever the server saw just then; and a text that two requests tried to write says
-not which of them stored it. So there are two orders: what is *certainly* below holds whichever it
-was, what is *possibly* below holds for at least one of them. A rule accuses by the first and
-excuses by the second.
+Three things leave doubt: "deleted" does not say by which delete; a DELETE without a context covers
+whatever the server saw; and two requests may write the same value. So there is a *certain* order
+and a *possible* one. A rule accuses by the first and excuses by the second.
 """
 
 from bisect import bisect_right
@@ -25,7 +23,7 @@ _FOREVER: Final = float("inf")
 
 
 class _Known(NamedTuple):
-    """Two sets of writes, each a number with a bit for every member: thousands cost one `or`."""
+    """Two sets of writes as bit masks, so that a union of thousands is one `or`."""
 
     certain: int
     possible: int
@@ -38,19 +36,10 @@ _NOTHING: Final = _Known(0, 0)
 
 
 class Causality:
-    """The order of one object's writes. Writes are named by the indexes of their operations.
-
-    Attributes:
-        writes: all of them, PUTs and DELETEs of any outcome, by index.
-    """
+    """The order of one key's `writes`, of any outcome. Methods name them by their index."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
-        """Work it out.
-
-        Args:
-            operations: of one object, in any order. What makes no sense in them, like a value shown
-                before it was written, orders less than it might, and harms nothing else.
-        """
+        """Take the operations in any order. Inconsistent ones only make the order weaker."""
         by_index = {op.index: op for op in sorted(operations, key=attrgetter("index"))}
         self.writes = tuple(op for op in by_index.values() if op.is_write)
         self._operations = by_index
@@ -69,7 +58,7 @@ class Causality:
             accumulate((self._bits[write.index] for write in effective), or_, initial=0)
         )
         self._shown: dict[int, _Known] = {}
-        # Who bases a write on an operation has its answer: contexts follow from earlier ones.
+        # A context depends only on answers that returned earlier.
         for operation in sorted(by_index.values(), key=attrgetter("returned_s")):
             self._work_out(operation)
 
@@ -78,36 +67,36 @@ class Causality:
         return tuple(write.index for write in self._writers.get(text, ()))
 
     def certain_ancestors(self, write: int) -> frozenset[int]:
-        """The writes that are below this one, whatever is in doubt."""
+        """The writes that certainly precede this one."""
         return self._set(self._past(self._operations[write]).certain)
 
     def possible_ancestors(self, write: int) -> frozenset[int]:
-        """The writes that may be below this one."""
+        """The writes that may precede this one."""
         return self._set(self._past(self._operations[write]).possible)
 
     def certainly_below(self, writes: Iterable[int]) -> frozenset[int]:
-        """The writes that are below any of these."""
+        """The writes that certainly precede any of these."""
         return self._set(self._joined_pasts(writes).certain)
 
     def possibly_below(self, writes: Iterable[int]) -> frozenset[int]:
-        """The writes that may be below any of these."""
+        """The writes that may causally precede any of these."""
         return self._set(self._joined_pasts(writes).possible)
 
     def certainly_below_all(self, writes: Iterable[int]) -> frozenset[int]:
-        """The writes that are below each of these; none, of no writes."""
+        """The writes that certainly precede all of these; none if there are none."""
         pasts = [self._past(self._operations[write]).certain for write in writes]
         return self._set(reduce(and_, pasts)) if pasts else frozenset()
 
     def certainly_covered(self, operation: int) -> frozenset[int]:
-        """The writes that a client knows, shown or replaced, who has this operation's context."""
+        """The writes that this operation's context certainly covers."""
         return self._set(self._shown[operation].certain)
 
     def possibly_covered(self, operation: int) -> frozenset[int]:
-        """The writes that such a client may know."""
+        """The writes that this operation's context may cover."""
         return self._set(self._shown[operation].possible)
 
     def certainly_gone(self) -> frozenset[int]:
-        """The writes that are below anything that any client was shown."""
+        """The writes that certainly precede a value or delete that some client was shown."""
         gone = 0
         for operation in self._operations.values():
             for alternatives in self._alternatives(operation):
@@ -118,9 +107,9 @@ class Causality:
     # -- contexts --------------------------------------------------------------------------------
 
     def _work_out(self, operation: Operation) -> None:
-        """Find what an operation's context covers, and before that whatever it depends on.
+        """Find what an operation's context covers, after the contexts that it depends on.
 
-        With a stack of its own: of a thousand writes each may be based on the one before.
+        It does not recurse, because a chain may have thousands of writes.
         """
         waiting = [operation]
         begun: set[int] = set()
@@ -153,7 +142,7 @@ class Causality:
         return covered
 
     def _alternatives(self, operation: Operation) -> Iterator[list[Operation]]:
-        """What an operation showed: of each list at least one write."""
+        """For each value that an operation showed, the writes that may have stored it."""
         if operation.outcome is not Outcome.OK:
             return
         for text in operation.shown or ():

@@ -1,29 +1,28 @@
-"""Replicas converge without reads: some time after all is well they hold the same, by themselves.
+"""Once faults and load are over, replicas become equal within a time limit.
 
-Nobody may read meanwhile, or read repair would do the work that hints and anti-entropy are to do.
-Hints are gone in the end, and nodes that are no primary of an object keep nothing of it.
+No client may read in that time, or read repair would do the work of hints and anti-entropy. In the
+end no hint is left, and only the primaries of a key hold it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, at, counted, ruled
-from chaos.checkers.support.objects import Ending, Place, ending, states_by_place
+from chaos.checkers.support.objects import Ending, Place, ending, placements, states_by_place
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Action, Operation, ReplicaState, Trial
 
-RULE: Final = "replicas converge without reads"
+RULE: Final = "replicas converge once the load has stopped"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold the replicas of every object against each other, and the time that it took."""
-    placements = {(p.bucket, p.key): p for p in trial.head.placements}
-    states = states_by_place(trial)
+    """Compare the replicas of every key, and the time that it took with its limit."""
+    placed, states = placements(trial), states_by_place(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.place for operation in trial.operations}
     endings = {
-        place: ending(place, states.get(place, ()), placements.get(place), n)
-        for place in sorted(asked | placements.keys() | states.keys())
+        place: ending(place, states.get(place, ()), placed.get(place), n)
+        for place in sorted(asked | placed.keys() | states.keys())
     }
     breaches = [*_too_late(trial)]
     for place, end in endings.items():
@@ -32,9 +31,9 @@ def check(trial: Trial) -> RuleOutcome:
     return ruled(
         RULE,
         trial,
-        kept=f"all replicas of {counted(len(endings), 'object')} were equal {after_s or 0:.1f} s"
-        f" after all was well, of {trial.head.convergence_s_max:g} s they may take, and no hint was"
-        " left",
+        kept=f"all replicas of {counted(len(endings), 'key')} were equal and no hint was left"
+        f" {after_s or 0:.1f} s after faults and load had ended; the limit is"
+        f" {trial.head.convergence_s_max:g} s",
         breaches=breaches,
         unknown=[*_unknown(trial, endings.values())],
     )
@@ -58,7 +57,7 @@ def _too_late(trial: Trial) -> Iterator[Breach]:
     if after_s is None:
         yield Breach(f"replicas were not seen equal within {most_s:g} s")
     elif after_s > most_s:
-        yield Breach(f"it took {after_s:.1f} s and may take {most_s:g} s")
+        yield Breach(f"convergence took {after_s:.1f} s; the limit is {most_s:g} s")
 
 
 def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterator[Breach]:
@@ -78,7 +77,7 @@ def _apart(place: Place, end: Ending, states: Sequence[ReplicaState]) -> Iterato
 
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:
-    """Reads between the moment from which nobody should ask and the convergence."""
+    """Reads between the end of faults and load, and the convergence."""
     began_s = max(trial.head.mark_s(name) or 0.0 for name in ("healed", "quiet"))
     if trial.head.mark_s("quiet") is None or trial.head.converged_after_s is None:
         return []

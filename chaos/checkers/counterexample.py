@@ -1,4 +1,4 @@
-"""Few operations on a register that have no order, and why, in words."""
+"""Shrinks a history that is not linearizable to a few operations, and explains them."""
 
 import math
 from bisect import bisect_left
@@ -9,14 +9,9 @@ from dataclasses import dataclass
 from chaos.checkers.register import Call, Search, State, indexes, that_matter
 from chaos.model.values import named
 
-# ---- few operations that are enough
-
 
 class Refuting:
-    """Says whether calls have no order, for as long as its steps last.
-
-    Afterwards it never says so again, which ends the shrinking where it is.
-    """
+    """Tells whether calls have no order. Once its steps are used up it says no: shrinking ends."""
 
     def __init__(self, initial: State, steps: int) -> None:
         self._initial = initial
@@ -51,7 +46,7 @@ def smallest(calls: list[Call], is_refuted: Refuting) -> list[Call]:
 
 
 def _shortest_prefix(calls: Sequence[Call], is_refuted: Refuting) -> list[Call]:
-    """What was known when it first was too late for any order."""
+    """The shortest beginning of the history that already has no order."""
     returns_s = sorted({call.until_s for call in calls if not call.may_never_be})
     first = bisect_left(
         returns_s,
@@ -74,7 +69,7 @@ def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
 
 
 def _without_values(calls: list[Call], is_refuted: Refuting) -> list[Call]:
-    """Leave out as many values as can be, by ever smaller heaps of them (Zeller's ddmin)."""
+    """Remove as many values as possible, in ever smaller groups (Zeller's ddmin)."""
     heap = max(len({call.state for call in calls}) // 2, 1)
     while True:
         values = list(dict.fromkeys(call.state for call in calls))
@@ -147,7 +142,7 @@ class _Zone:
 
     @property
     def stayed(self) -> bool:
-        """Whether it was there all the time from the one to the other."""
+        """Whether the value must have been there for some length of time."""
         return self.known_s < self.last.from_s
 
 
@@ -218,14 +213,12 @@ def _told(call: Call) -> str:
     value, began = _name(call.state), _at(call.from_s)
     if not call.is_write:
         return f"{call.client} asked at {began} and was shown {value} by {_at(call.until_s)}"
-    ended = (
-        "never heard of it" if call.may_never_be else f"had it acknowledged by {_at(call.until_s)}"
-    )
+    ended = "got no answer" if call.may_never_be else f"had it acknowledged by {_at(call.until_s)}"
     return f"{call.client} began to write {value} at {began} and {ended}"
 
 
 def _name(state: State) -> str:
-    """A value as one says it: who wrote it, and the how many-eth write of his it is."""
+    """Names a value by its client and the number of that client's write: `c1#7`."""
     return " and ".join(map(_text_name, state)) if state else "nothing"
 
 

@@ -18,7 +18,7 @@ RULE: Final = "counters and sets have every acknowledged update once"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold what each node shows in the end against the updates."""
+    """Compare what each node shows in the end with the updates."""
     kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
     updates: dict[Place, list[Operation]] = defaultdict(list)
     for operation in trial.operations:

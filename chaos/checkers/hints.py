@@ -1,7 +1,4 @@
-"""Hints are conserved: what was stored for others was delivered, joined to a later one, or expired.
-
-In the end none is held, and unless an experiment aims at it none expires.
-"""
+"""Every stored hint is delivered, merged into a later one, or expired. None is held in the end."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -10,7 +7,7 @@ from chaos.checkers.support.messages import Breach, counted, ruled
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Trial
 
-RULE: Final = "hints are conserved"
+RULE: Final = "every hint is accounted for"
 
 _NAMES: Final = ("stored", "delivered", "superseded", "expired", "held")
 
@@ -20,19 +17,15 @@ def check(trial: Trial, *, exact: bool = True, may_expire: bool = False) -> Rule
 
     Args:
         trial: with its sums over all nodes.
-        exact: whether every hint was counted to its end. A node that loses its disk loses hints
-            and their count with it: then no more can be asked than that nothing came of none.
-        may_expire: the experiment makes hints so old or so many that some go undelivered.
+        exact: no counts were lost. If a disk was wiped, hints may seem to vanish.
+        may_expire: the experiment lets hints expire on purpose.
     """
     hints = trial.head.hints
     unknown = [name for name in _NAMES if name not in hints]
     sums = ", ".join(f"{hints.get(name, 0)} {name}" for name in _NAMES)
     kept = f"hints: {sums}; stored is the sum of the others"
     if not exact:
-        kept = (
-            f"hints: {sums}; counts were lost with a disk, so only that stored is not less than the"
-            " sum of the others was looked at"
-        )
+        kept = f"hints: {sums}; some counts were lost with a disk, so stored may exceed the rest"
     return ruled(
         RULE,
         trial,

@@ -1,7 +1,7 @@
-"""Failures are honest: a write that was said to have failed for certain is never seen.
+"""A write that was reported as certainly failed is never seen.
 
-Whoever is told that nothing happened goes on from there, and does it again another way. So "failed"
-must mean never: not shown to anybody, not on any disk, and with no replica known to hold it.
+Its client may try again another way. So no read shows it, no disk holds it, and its error reports
+no replica that has it.
 """
 
 from collections import defaultdict
@@ -13,14 +13,14 @@ from chaos.checkers.support.objects import Place
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Action, Operation, Outcome, Trial
 
-RULE: Final = "what failed for certain is never seen"
+RULE: Final = "a refused write is never seen"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for failed writes in answers and dumps.
+    """Look for refused writes in answers and dumps.
 
-    A text that another request stored as well is that one's. "Deleted" says not by whom, so a
-    failed delete is found out only where no other can have been it.
+    A value that another request also wrote proves nothing. Tombstones do not name their delete, so
+    a refused delete is found only if the key had no other.
     """
     failed = _failed(trial)
     writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)
@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(writes, 'write')} failed for certain, and none of them was ever seen",
+        kept=f"{counted(writes, 'write')} refused, and no read or replica showed any",
         breaches=[*_acked(trial), *_shown(trial, failed), *_held(trial, failed)],
     )
 
@@ -49,7 +49,7 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
 def _acked(trial: Trial) -> Iterator[Breach]:
     for operation in trial.operations:
         if operation.is_write and operation.outcome is Outcome.FAIL and operation.acks:
-            said = f"{told(operation)} failed, with {operation.acks} replicas known to hold it"
+            said = f"{told(operation)} was refused, though {operation.acks} replicas stored it"
             yield Breach(said, (operation.index,))
 
 

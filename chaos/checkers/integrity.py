@@ -1,47 +1,43 @@
-"""What is read is whole: every value shown is one that somebody wrote to that very key before.
+"""Every value that is read or stored was written to that key before.
 
-Values name their key and carry a checksum (`values.py`), so a mixture of siblings, a torn body or a
-value of another key gives itself away, and so does one that nobody can have written yet.
+Values name their key and carry a checksum (`model/values.py`). So a torn body, a mix of siblings or
+a value of another key is detected.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.support.objects import Place
 from chaos.model.findings import RuleOutcome
 from chaos.model.recording import Action, Operation, Outcome, Trial
 from chaos.model.values import named
 
-RULE: Final = "what is read is whole"
-
-Place = tuple[str, str]
+RULE: Final = "every value that is read was written to its key"
 
 
 class _Written:
-    """When each text of each object was first on its way, and each object's first delete."""
+    """When each value was first sent, and when each key was first deleted."""
 
     def __init__(self, trial: Trial) -> None:
-        self.put_s: Mapping[tuple[Place, str], float]
-        self.deleted_s: Mapping[Place, float]
-        put_s: dict[tuple[Place, str], float] = {}
-        deleted_s: dict[Place, float] = {}
+        self.put_s: dict[tuple[Place, str], float] = {}
+        self.deleted_s: dict[Place, float] = {}
         for operation in trial.operations:
             if not operation.is_write or operation.outcome is Outcome.FAIL:
                 continue
             if operation.action is Action.DELETE:
-                first_s = deleted_s.get(operation.place, operation.invoked_s)
-                deleted_s[operation.place] = min(first_s, operation.invoked_s)
+                first_s = self.deleted_s.get(operation.place, operation.invoked_s)
+                self.deleted_s[operation.place] = min(first_s, operation.invoked_s)
             elif operation.written is not None:
-                name = (operation.place, operation.written)
-                put_s[name] = min(put_s.get(name, operation.invoked_s), operation.invoked_s)
-        self.put_s, self.deleted_s = put_s, deleted_s
+                name, sent_s = (operation.place, operation.written), operation.invoked_s
+                self.put_s[name] = min(self.put_s.get(name, sent_s), sent_s)
 
     def fault_of(self, place: Place, text: str, seen_s: float) -> str:
         """What is wrong with a text that was seen at a place; "" if nothing is."""
         value = named(text)
         if value is None:
-            return f"no whole value: {text[:60]!r}"
+            return f"a damaged value: {text[:60]!r}"
         if value.key != place[1]:
             return f"a value of the key {value.key}"
         since_s = self.put_s.get((place, text))
@@ -62,9 +58,9 @@ def check(trial: Trial) -> RuleOutcome:
         trial,
         is_safety=True,
         kept=f"all {counted(shown, 'value')} in answers and {held} held by nodes in the end are"
-        " what somebody wrote to that key",
+        " intact, and were written to their key",
         breaches=[*_shown(trial, written), *_held(trial, written)],
-        unknown=[] if trial.operations else ["nobody asked for anything"],
+        unknown=[] if trial.operations else ["no request was sent"],
     )
 
 

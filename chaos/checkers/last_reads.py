@@ -1,26 +1,22 @@
-"""In the end every node shows what is there, whoever of the primaries holds it."""
+"""In the end, a read through any node shows what the key's primaries hold."""
 
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, at, counted, ruled
-from chaos.checkers.support.objects import Ending, ending, states_by_place
+from chaos.checkers.support.objects import Ending, ending, placements, states_by_place
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Operation, Outcome, Trial
 
-RULE: Final = "in the end every node shows what is there"
+RULE: Final = "in the end every node answers with what the replicas hold"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold the last reads against what replicas held when nobody wrote any more.
-
-    Objects whose replicas differ are left to the rule of convergence.
-    """
-    placements = {(p.bucket, p.key): p for p in trial.head.placements}
+    """Compare the last reads with the dumped replicas, for keys whose replicas are equal."""
     states, modes = states_by_place(trial), {mode.name: mode for mode in trial.head.modes}
     endings = {
         place: ending(place, states.get(place, ()), placement, len(placement.primaries))
-        for place, placement in placements.items()
+        for place, placement in placements(trial).items()
     }
     settled = [one for one in trial.last_reads if endings[one.place].is_settled]
     judged = [one for one in settled if one.outcome is Outcome.OK]
@@ -30,13 +26,13 @@ def check(trial: Trial) -> RuleOutcome:
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(len(judged), 'read')} of {counted(len(endings), 'object')} through"
-        f" {counted(len({one.node for one in judged}), 'node')} showed what replicas hold",
+        kept=f"{counted(len(judged), 'read')} of {counted(len(endings), 'key')} through"
+        f" {counted(len({one.node for one in judged}), 'node')} showed what the replicas hold",
         breaches=[
             Breach(
                 f"{at(one.place)} read through {one.node} showed"
-                f" {counted(len(one.shown or ()), 'value')}, of {len(endings[one.place].texts)}"
-                " there",
+                f" {counted(len(one.shown or ()), 'value')}, but the replicas hold"
+                f" {len(endings[one.place].texts)}",
                 read=one,
             )
             for one in judged
@@ -50,9 +46,7 @@ def _is_right(read: Operation, end: Ending, conflicts: Conflicts) -> bool:
     shown = set(read.shown or ())
     if conflicts is Conflicts.SIBLINGS:
         return shown == set(end.texts)
-    latest_ms = max((value.modified_at_ms for value in end.values), default=0)
-    latest = [value for value in end.values if value.modified_at_ms == latest_ms]
-    # Of several of the same millisecond any may be shown.
+    latest = end.latest
     if not shown:
         return not latest or any(value.deleted for value in latest)
     return len(shown) == 1 and shown <= {value.text for value in latest if not value.deleted}

@@ -1,11 +1,8 @@
-"""Last write wins: what it costs is counted, and what it still promises must hold.
+"""Last write wins: counts the updates that it loses, and checks what it still promises.
 
-Of concurrent writes one stays and the others are dropped, acknowledged or not: *lost updates*. That
-is the bargain, so it is a figure and no failure. What must hold all the same: readers are shown one
-value and no more, it is one that somebody wrote, an object that was written is not empty, and
-nothing acknowledged that any node still holds is later, by the stamps of the nodes' clocks.
-
-Replicas may hold several values until the next write, and show the latest of them.
+Of concurrent writes one stays and the others are dropped. That is a figure, not a failure. But a
+read shows at most one value, which a client wrote; a written key is not empty; and no node holds an
+acknowledged write with a later timestamp than the one that is shown.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,23 +10,27 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import ObjectHistory, Place, histories, states_by_place
+from chaos.checkers.support.objects import (
+    ObjectHistory,
+    Place,
+    histories,
+    states_by_place,
+    undumped,
+)
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
-from chaos.model.recording import Action, HeldValue, Outcome, Trial
+from chaos.model.recording import Action, Outcome, Trial
 
-RULE: Final = "the last write wins, and is a write"
+RULE: Final = "last write wins keeps one value, the latest"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostUpdates:
-    """Acknowledged writes that were dropped unseen.
+    """Acknowledged writes that were overwritten by a client that had not seen them.
 
     Attributes:
-        acked: how many were acknowledged, to all objects.
-        lost: how many of these are neither what is left nor known to whoever wrote that.
-        by_mode: acked and lost, by the name of the mode.
-        by_place: indexes of those lost, for each object that lost any.
+        by_mode: acknowledged and lost, by the name of the mode.
+        by_place: indexes of the lost ones, for each key that lost any.
     """
 
     acked: int
@@ -44,7 +45,7 @@ class LostUpdates:
 
 
 def lost_updates(trial: Trial) -> LostUpdates:
-    """Count them. Objects whose end is not known are left out."""
+    """Count them, for keys whose primaries were all dumped."""
     by_mode: dict[str, tuple[int, int]] = {}
     by_place: dict[Place, tuple[int, ...]] = {}
     for one in histories(trial, Conflicts.LWW):
@@ -65,7 +66,7 @@ def lost_updates(trial: Trial) -> LostUpdates:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold the objects of buckets without siblings to what they promise."""
+    """Check the keys of buckets without siblings."""
     objects = histories(trial, Conflicts.LWW)
     updates = lost_updates(trial)
     stamps = _stamps(trial)
@@ -73,26 +74,19 @@ def check(trial: Trial) -> RuleOutcome:
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(len(objects), 'object')} ended with one value that somebody wrote, the"
-        f" latest; {updates.lost} of {counted(updates.acked, 'acknowledged write')} were lost to"
-        " it unseen, as was to be expected",
+        kept=f"{counted(len(objects), 'key')} ended with one value that somebody wrote, the"
+        f" latest; {updates.lost} of {counted(updates.acked, 'acknowledged write')} were"
+        " overwritten unseen, which this mode allows",
         breaches=[b for one in objects for b in _breaches(one, stamps.get(one.place, {}))],
-        unknown=[one.ending.missing for one in objects if one.ending.missing],
+        unknown=undumped(objects),
     )
 
 
-def _latest(one: ObjectHistory) -> tuple[HeldValue, ...]:
-    """What readers are shown; several only if their stamps are equal, and one of them is meant."""
-    values = one.ending.values
-    latest_ms = max((value.modified_at_ms for value in values), default=0)
-    return tuple(value for value in values if value.modified_at_ms == latest_ms)
-
-
 def _lost(one: ObjectHistory) -> Iterator[int]:
-    latest = _latest(one)
+    latest = one.ending.latest
     left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
     if not latest or any(value.deleted for value in latest):
-        # Nothing is left: it may be the work of any delete.
+        # No value is left, so any delete may have won.
         left |= set(one.deletes)
     known = one.causality.possibly_below(left)
     return (write.index for write in one.acked if write.index not in left | known)
@@ -103,7 +97,7 @@ def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
             said = f"{told(operation)} showed {len(operation.shown or ())} values"
             yield Breach(said, (operation.index,))
-    latest = _latest(one)
+    latest = one.ending.latest
     puts = [write for write in one.acked if write.action is Action.PUT]
     if not latest and puts and not one.deletes and not one.ending.missing:
         yield Breach(f"nothing is left of {at(one.place)}, which nobody deleted", (puts[-1].index,))
@@ -126,7 +120,7 @@ def _breaches(one: ObjectHistory, stamps: Mapping[int, int]) -> Iterator[Breach]
 
 
 def _stamps(trial: Trial) -> Mapping[Place, Mapping[int, int]]:
-    """The times of writes that any node still holds, by object and index."""
+    """The timestamps of writes that any node still holds, by key and index."""
     states = states_by_place(trial)
     stamps: dict[Place, dict[int, int]] = {}
     for one in histories(trial, Conflicts.LWW):

@@ -21,10 +21,11 @@ from typing import Final
 
 from chaos.checkers.counterexample import Refuting, explained, smallest
 from chaos.checkers.register import NOTHING, Search, calls_of, indexes
+from chaos.checkers.support.objects import by_object
 from chaos.model.recording import Operation
 
 STEPS_MAX: Final = 500_000
-"""About 3 s and 100 MB; a search that goes on for longer has met a history that is too wild."""
+"""About 3 s and 100 MB; a longer search is given up."""
 
 SHRINKING_SHARE: Final = 4
 """How many times as many steps the search for a small proof may take, all in all."""
@@ -32,23 +33,18 @@ SHRINKING_SHARE: Final = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Linearizable:
-    """There is an order that explains everything.
-
-    Attributes:
-        order: indexes of the operations, in such an order.
-    """
+    """`order` has the indexes of the operations, in an order that explains every read."""
 
     order: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NotLinearizable:
-    """There is none, and these few operations are enough to see that.
+    """There is no order, and a few operations prove it.
 
     Attributes:
-        operations: indexes of operations that cannot be ordered, whatever else there was; in the
-            order of their invocation. Without any one read of them, or one value, they could be.
-        longest: indexes of the most of them that could be ordered, in that order.
+        operations: their indexes, by invocation. Without any one read or value they have an order.
+        longest: the indexes of the most of them that can be ordered, in that order.
         said: why there is no order, step by step.
     """
 
@@ -59,11 +55,7 @@ class NotLinearizable:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unknown:
-    """The search was given up.
-
-    Attributes:
-        steps: after so many.
-    """
+    """The search was given up after so many steps."""
 
     steps: int
 
@@ -74,13 +66,7 @@ Result = Linearizable | NotLinearizable | Unknown
 def check(
     operations: Iterable[Operation], initial: str | None = None, *, steps_max: int = STEPS_MAX
 ) -> Result:
-    """Search for an order of all operations on one object.
-
-    Args:
-        operations: all there were, in any order.
-        initial: the value before the first; None if there was none.
-        steps_max: how many steps the search may take.
-    """
+    """Search for an order of all operations on one key, whose first value is `initial`."""
     calls = calls_of(operations)
     at_first = NOTHING if initial is None else (initial,)
     found = Search(calls, at_first).run(steps_max)
@@ -104,7 +90,5 @@ def check_each(
 
     Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
     """
-    objects: dict[tuple[str, str], list[Operation]] = {}
-    for operation in operations:
-        objects.setdefault(operation.place, []).append(operation)
-    return {place: check(objects[place], steps_max=steps_max) for place in sorted(objects)}
+    objects = by_object(operations)
+    return {place: check(own, steps_max=steps_max) for place, own in objects.items()}

@@ -1,14 +1,14 @@
-"""No acknowledged write is lost: it is there in the end, or something that was made knowing it is.
+"""No acknowledged write is lost: in the end it is stored, or a write that replaced it is.
 
-A delete is a write of nothing. Its tombstone may have been forgotten since, so a delete is lost
-only if nothing speaks of it and what it deleted is still there.
+A delete's tombstone may have been collected. So a delete is lost only if it left no tombstone and
+the value that it deleted is still stored.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Action, Operation, Trial
@@ -17,20 +17,19 @@ RULE: Final = "no acknowledged write is lost"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold what is left of every object with siblings against what was acknowledged.
+    """Compare what is left of each key with siblings to its acknowledged writes.
 
-    Of an object whose hints are still on their way nothing can be said; whether that may be is for
-    the rule of convergence.
+    Keys with undelivered hints are left to the rule of convergence.
     """
     objects = histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if not one.ending.is_hinted and not one.ending.missing]
     acked = sum(len(one.acked) for one in judged)
     kept = (
-        f"all {counted(acked, 'acknowledged write')} to {counted(len(judged), 'object')} are there"
-        " or were replaced by someone who knew them"
+        f"all {counted(acked, 'acknowledged write')} to {counted(len(judged), 'key')} are stored"
+        " or were replaced by a client that had seen them"
     )
     if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'object')} with hints still on their way"
+        kept += f"; left out: {counted(left_out, 'key')} with undelivered hints"
     return ruled(
         RULE,
         trial,
@@ -42,23 +41,17 @@ def check(trial: Trial) -> RuleOutcome:
             for one in judged
             for write in _lost(one)
         ],
-        unknown=[one.ending.missing for one in objects if one.ending.missing],
+        unknown=undumped(objects),
     )
 
 
 def lost(trial: Trial) -> frozenset[int]:
-    """All of them, by index; the rule shows only a few."""
-    return frozenset(
-        write.index
-        for one in histories(trial, Conflicts.SIBLINGS)
-        if not one.ending.is_hinted and not one.ending.missing
-        for write in _lost(one)
-    )
+    """Indexes of all lost writes."""
+    return frozenset(breach.operations[0] for breach in check(trial).breaches)
 
 
 def _lost(one: ObjectHistory) -> Iterator[Operation]:
-    stored = {index for text in one.ending.texts for index in one.writers_of(text)}
-    order = one.causality
+    stored, order = one.stored, one.causality
     replaced = order.possibly_below(stored | set(one.deletes))
     replaced_by_values = order.possibly_below(stored)
     for write in one.acked:

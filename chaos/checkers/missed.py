@@ -1,70 +1,41 @@
-"""What a read should have shown and did not: the question behind staleness and sessions.
+"""Which writes a read should have shown and did not. Staleness and sessions build on this.
 
-Somebody is entitled to see a write: everybody to one acknowledged before, its writer to his own, a
-reader to what he saw already. A read *missed* it if it shows neither that write nor anything that
-may have replaced it. In doubt nothing is missed, so what is counted is never too much:
+A read *missed* a write if it shows neither that write nor anything that may have replaced it. In
+doubt nothing is missed, so the counts are never too high.
 
-* Siblings: replaced is what is below something shown (`causality`, the possible order), and what
-  may be below a deletion that began before the read returned, for deletions do not show beside
-  values and are forgotten in the end. But where a value that is certainly below the write is still
-  shown, the write was missed whatever was deleted. A deletion itself is missed in this way only.
-
-* Last write wins: a concurrent write may have won, so a write is missed only if all that is shown
-  was *known before* it began: acknowledged, or shown to anybody. Nothing shown is as good as any
-  deletion that was not known before. Clients cannot see clocks: where these are so wrong that the
-  later write loses, the reads that do not show it are counted as well, and rightly so for who
-  wrote it.
+* Siblings: a write is replaced if it may precede a value that is shown (`causality`), or a delete
+  that began before the read returned. But a read that shows a value which the write certainly
+  replaced has missed it, whatever was deleted. A delete is missed only in this way.
+* Last write wins: a concurrent write may have won. So a write is missed only if every value shown
+  was acknowledged or read before the write began. A write that loses by a wrong clock counts as
+  missed too.
 """
 
 import math
 from bisect import bisect_right
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import ClassVar, Protocol
 
 from chaos.checkers.causality import Causality
+from chaos.checkers.support.objects import Place as Place
+from chaos.checkers.support.objects import by_object as by_object
 from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Action, Operation, Outcome
 
-Place = tuple[str, str]
-"""Bucket and key."""
-
 
 class Replaced(Protocol):
-    """What one object's reads may leave out.
-
-    Attributes:
-        keeps_one: it never has siblings.
-    """
+    """What the reads of one key may leave out; `keeps_one` if it never has siblings."""
 
     keeps_one: ClassVar[bool]
 
     def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
-        """Which of these writes a read missed.
-
-        Args:
-            read: successful, of this object.
-            expected: writes to this object that whoever read was entitled to see.
-        """
+        """Which of the `expected` writes a successful read missed."""
         ...
 
 
-def by_object(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
-    """The operations on each object, in the order given; objects by name."""
-    objects: dict[Place, list[Operation]] = defaultdict(list)
-    for operation in operations:
-        objects[operation.place].append(operation)
-    return {place: objects[place] for place in sorted(objects)}
-
-
 def replaced(operations: Sequence[Operation], modes: Iterable[Mode]) -> Replaced:
-    """What may be left out of reads of one object.
-
-    Args:
-        operations: all of that object.
-        modes: those of the trial. An object whose operations name none of them keeps siblings.
-    """
+    """The rule for the key of these operations. Without a known mode, it keeps siblings."""
     conflicts = {mode.name: mode.conflicts for mode in modes}
     if any(conflicts.get(operation.mode) is Conflicts.LWW for operation in operations):
         return ReplacedByTheLast(operations)
@@ -72,7 +43,7 @@ def replaced(operations: Sequence[Operation], modes: Iterable[Mode]) -> Replaced
 
 
 def is_read(operation: Operation) -> bool:
-    """Whether it says what was there."""
+    """Whether it is a read that was answered."""
     return (
         operation.action is Action.GET
         and operation.outcome is Outcome.OK
@@ -81,7 +52,7 @@ def is_read(operation: Operation) -> bool:
 
 
 def acknowledged(operations: Iterable[Operation]) -> list[Operation]:
-    """The writes that surely took place, by the instant at which that was known."""
+    """The acknowledged writes, in the order of their acknowledgement."""
     writes = (op for op in operations if op.is_write and op.outcome is Outcome.OK)
     return sorted(writes, key=lambda write: write.returned_s)
 
@@ -107,7 +78,6 @@ class ReplacedByContext:
         self._past: dict[int, frozenset[int]] = {}
 
     def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
-        """See `Replaced`."""
         covered = self._causality.possibly_covered(read.index)
         deleted = self._deleted[bisect_right(self._deletes_s, read.returned_s)]
         shown = [self._causality.writers_of(text) for text in read.shown or ()]
@@ -138,10 +108,9 @@ class ReplacedByTheLast:
         self._texts = {op.written for op in operations if op.action is Action.PUT}
 
     def missed(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
-        """See `Replaced`."""
         texts = [text for text in read.shown or () if text in self._texts]
         if read.shown and not texts:
-            return []  # what nobody wrote was written at no time
+            return []  # an invented value has no time; `integrity` finds it
         if texts:
             known_s = max(self._known_s.get(text, math.inf) for text in texts)
             return [w for w in expected if w.written not in texts and known_s < w.invoked_s]

@@ -1,7 +1,6 @@
-"""What reads were worth, mode by mode: how stale they were, and which sessions they broke.
+"""A table of stale reads and broken session guarantees, by mode.
 
-Nothing of it is a rule: R + W up to N promises neither fresh reads nor sessions. It is what a
-choice of R and W costs those who read.
+This is no rule: weak quorums promise neither. It shows what a choice of R and W costs readers.
 """
 
 from collections.abc import Iterator, Sequence
@@ -12,20 +11,19 @@ from chaos.checkers.staleness import Staleness, by_mode, read_checks
 from chaos.model.findings import Table
 from chaos.model.recording import Trial
 
-TITLE: Final = "What reads were worth"
+TITLE: Final = "Stale reads in the whole trial"
 
 _SAID: Final = (
-    "A read is stale if all that it shows was there before a write that had been acknowledged and"
-    " that it does not show. How many writes it missed, and how long before it the oldest of these"
-    " was acknowledged: median and most of the stale reads. The last columns are what single"
-    " clients may notice: a write of their own is missing, or something that they had seen. Of the"
-    " whole trial, the times before and after the fault included."
+    "A read is stale if it misses a write that was acknowledged before the read began. For stale"
+    " reads, the table gives how many writes they missed and how old the oldest of these was. The"
+    " last two columns count reads that lacked a write which their own client had made, or had read"
+    " before. All figures cover the whole trial, not only the fault."
 )
 
 _COLUMNS: Final = (
     *("trial", "mode", "reads", "stale, %"),
-    *("writes missed", "at most", "behind by, s", "at most"),
-    *("own write missing, %", "went back, %"),
+    *("writes missed, median", "max", "age in s, median", "max"),
+    *("own write missing, %", "read before, missing, %"),
 )
 
 

@@ -16,7 +16,7 @@ RULE: Final = "Redis clients read every acknowledged write, and a lock has one w
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold each read against the writes of its key that may have had an effect."""
+    """Compare each read with the writes to its key that may have had an effect."""
     writes: dict[Place, list[Operation]] = defaultdict(list)
     for one in trial.operations:
         if one.is_write and one.outcome is not Outcome.FAIL:

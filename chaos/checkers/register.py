@@ -22,11 +22,11 @@ NOTHING: Final[State] = ()
 
 
 class Call(NamedTuple):
-    """An operation as a register has it.
+    """An operation on a register.
 
     Attributes:
         operation: its index.
-        state: what it writes, or what it was shown.
+        state: what it writes or reads.
         until_s: when it returned; infinite if it may take effect at any time, or never.
     """
 
@@ -43,50 +43,29 @@ class Call(NamedTuple):
 
 
 def calls_of(operations: Iterable[Operation]) -> list[Call]:
-    """Those that count, by invocation."""
+    """The operations that constrain an order, by invocation."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
     return sorted(that_matter(calls), key=lambda call: (call.from_s, call.operation))
 
 
 def that_matter(calls: Sequence[Call]) -> list[Call]:
-    """All but writes that may never be and whose value nobody read.
-
-    If there is an order with such a write, there is one without.
-    """
+    """Drop writes with an unknown outcome that nobody read: an order never needs them."""
     read = {call.state for call in calls if not call.is_write}
     return [call for call in calls if not call.may_never_be or call.state in read]
 
 
-def _call(operation: Operation) -> Call | None:
-    if operation.is_write:
-        return _write(operation)
-    if operation.outcome is not Outcome.OK or operation.shown is None:
+def _call(one: Operation) -> Call | None:
+    is_ok = one.outcome is Outcome.OK
+    if not one.is_write:
+        state = one.shown if is_ok else None
+    elif one.outcome is Outcome.FAIL:
+        state = None
+    else:
+        state = (one.written or "",) if one.action is Action.PUT else NOTHING
+    if state is None:
         return None
-    return Call(
-        operation=operation.index,
-        client=operation.client,
-        is_write=False,
-        state=operation.shown,
-        from_s=operation.invoked_s,
-        until_s=operation.returned_s,
-    )
-
-
-def _write(operation: Operation) -> Call | None:
-    if operation.outcome is Outcome.FAIL:
-        return None
-    state = NOTHING
-    if operation.action is Action.PUT:
-        assert operation.written is not None, "a PUT says what it wrote"
-        state = (operation.written,)
-    return Call(
-        operation=operation.index,
-        client=operation.client,
-        is_write=True,
-        state=state,
-        from_s=operation.invoked_s,
-        until_s=operation.returned_s if operation.outcome is Outcome.OK else math.inf,
-    )
+    until_s = one.returned_s if is_ok else math.inf
+    return Call(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
 
 
 def indexes(calls: Iterable[Call]) -> tuple[int, ...]:
@@ -98,11 +77,7 @@ def indexes(calls: Iterable[Call]) -> tuple[int, ...]:
 
 
 class Found(NamedTuple):
-    """What a search came to.
-
-    Attributes:
-        order: one that explains everything, or the longest that was found.
-    """
+    """The result of a search: a complete order, or else the longest that was found."""
 
     complete: bool
     order: list[Call]

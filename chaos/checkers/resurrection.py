@@ -1,46 +1,42 @@
-"""Nothing comes back: what an acknowledged write replaced, or a client was shown replaced, is gone.
+"""A value that was deleted or replaced is gone in the end.
 
-The rule of sibling sets sees most of this. Here counts in addition what is known only from having
-been shown: a client that read "deleted", or a later value, has seen the earlier one gone, whatever
-became of the request that did it, and whatever was forgotten since.
+The rule for siblings checks this for acknowledged writes. This rule also counts reads: a client
+that read "deleted", or a later value, has seen the earlier one gone, even if the request that
+removed it had an unknown outcome.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Operation, Outcome, Trial
 
-RULE: Final = "nothing comes back"
+RULE: Final = "no deleted or replaced value comes back"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look in what is left of every object with siblings for what was gone before.
-
-    A replica that is merely behind brings nothing back: objects whose replicas differ are left to
-    the rule of convergence.
-    """
+    """Look for such values in each key with siblings whose replicas are equal."""
     objects = histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if one.ending.is_settled]
-    # What only a lost disk had was shown, and may be gone with what it had replaced.
+    # A read may have shown a write that only a wiped disk had. Then the older value stays.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
     gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
     kept = (
         f"of {counted(sum(map(len, gone.values())), 'write')} known to be replaced or deleted, to"
-        f" {counted(len(judged), 'object')}, none is there in the end"
+        f" {counted(len(judged), 'key')}, none is stored in the end"
     )
     if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'object')} whose replicas differ"
+        kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"
     return ruled(
         RULE,
         trial,
         is_safety=True,
         kept=kept,
         breaches=[breach for one in judged for breach in _back(one, gone[one.place])],
-        unknown=[one.ending.missing for one in objects if one.ending.missing],
+        unknown=undumped(objects),
     )
 
 

@@ -31,11 +31,7 @@ _OF_SIBLINGS: Final[Sequence[Callable[[Trial], RuleOutcome]]] = (
 
 
 def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutcome, ...]:
-    """The outcome of every rule that has something to look at in a trial.
-
-    Args:
-        trial: with what was left in the end.
-        hints_may_expire: see `hints.check`.
+    """The outcome of every rule that applies to a trial.
 
     Raises:
         RecordingError: an operation has a mode that the trial does not know.
@@ -49,7 +45,7 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         outcomes.append(last_write_wins.check(trial))
     if Conflicts.REDIS in conflicts:
         outcomes += [redis_clients.check(trial), convergence.check(trial)]
-    elif any(kind.is_datatype for kind in conflicts):  # their values are not what anybody wrote
+    elif any(kind.is_datatype for kind in conflicts):  # the store computes their values
         outcomes += [datatypes.check(trial), convergence.check(trial)]
     else:
         if overlap.overlapping(trial) & asked:

@@ -1,14 +1,12 @@
-"""What a client may expect of its own past: read your writes, and monotonic reads.
+"""Session guarantees: read your writes, and monotonic reads (Terry et al., 1994).
 
-After Terry et al., "Session Guarantees for Weakly Consistent Replicated Data" (1994). The store
-promises neither to a client that asks different nodes, so violations are counted and shown, and no
-run fails for them. With strict quorums that overlap there should be none of the first kind.
+The lab's clients ask any node and carry no session, so violations are counted and fail no run.
 
-* Read your writes: a read shows what its client had written, if that was acknowledged before.
-* Monotonic reads: it shows what the client had been shown before.
+* Read your writes: a read shows the acknowledged writes of its own client.
+* Monotonic reads: it shows what its client has read before.
 
-In both, what replaced the write will do, and in doubt it did (`missed`). Where only the last write
-stays, there is one more way to go back: to be shown a value again after another that came later.
+A write that replaced the expected one counts too (`missed`). With last write wins, it is also a
+violation to read a value again after a newer one.
 """
 
 import enum
@@ -18,10 +16,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from chaos.checkers.missed import Replaced, acknowledged, by_object, is_read, replaced
-from chaos.model.findings import Figure
 from chaos.model.modes import Mode
-from chaos.model.recording import Action, Operation, Outcome, Trial
-from chaos.model.values import named
+from chaos.model.recording import Action, Operation, Outcome
 
 
 class Guarantee(enum.StrEnum):
@@ -32,29 +28,17 @@ class Guarantee(enum.StrEnum):
 
 
 class Violation(NamedTuple):
-    """A read that went back behind its client's past.
-
-    Attributes:
-        read: its index.
-        missed: indexes of the writes that its client had made or seen.
-        said: who, when, what, in one sentence.
-    """
+    """A read, and the writes that its client had made or seen and that it missed; by index."""
 
     guarantee: Guarantee
     mode: str
     read: int
     missed: tuple[int, ...]
-    said: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sessions:
-    """All clients' pasts together.
-
-    Attributes:
-        reads: by mode, how many reads were looked at.
-        violations: in the order in which the reads were sent.
-    """
+    """The number of reads by mode, and the violations in the order of the reads."""
 
     reads: dict[str, int]
     violations: tuple[Violation, ...]
@@ -66,12 +50,7 @@ class Sessions:
 
 
 def sessions(operations: Iterable[Operation], modes: Sequence[Mode]) -> Sessions:
-    """Follow each client on each object.
-
-    Args:
-        operations: of any objects.
-        modes: those of the trial; they say which objects keep siblings.
-    """
+    """Follow each client on each key. `modes` say which keys keep siblings."""
     reads: Counter[str] = Counter()
     violations: list[Violation] = []
     for own in by_object(operations).values():
@@ -84,21 +63,6 @@ def sessions(operations: Iterable[Operation], modes: Sequence[Mode]) -> Sessions
     return Sessions(
         reads=dict(sorted(reads.items())),
         violations=tuple(sorted(violations, key=lambda violation: violation.read)),
-    )
-
-
-def figures(trial: Trial) -> tuple[Figure, ...]:
-    """For each guarantee and mode, how many percent of a trial's reads violated it."""
-    found = sessions(trial.operations, trial.head.modes)
-    return tuple(
-        Figure(
-            label=f"reads against “{guarantee}”, {mode}",
-            measured=found.percent(mode, guarantee),
-            unit="%",
-            trial=trial.name,
-        )
-        for guarantee in Guarantee
-        for mode in found.reads
     )
 
 
@@ -141,6 +105,10 @@ def _seen_before(
     return found
 
 
+def _violation(guarantee: Guarantee, read: Operation, missed: Sequence[Operation]) -> Violation:
+    return Violation(guarantee, read.mode, read.index, tuple(write.index for write in missed))
+
+
 class _Past:
     """What one client was shown of one object so far."""
 
@@ -151,7 +119,7 @@ class _Past:
         self._newest: str | None = None
 
     def missed_by(self, read: Operation) -> list[Operation]:
-        """What a read does not show of it."""
+        """The writes that the client had seen and that this read does not show."""
         before = [
             self._writers[text] for text, at_s in self._shown.items() if at_s < read.invoked_s
         ]
@@ -171,7 +139,7 @@ class _Past:
         )
 
     def add(self, operation: Operation, *, went_back: bool) -> None:
-        """Remember what was shown; after a read that went back, the newest is what it was."""
+        """Remember what was shown. A read that went back does not change the newest value."""
         if operation.outcome is not Outcome.OK:
             return
         for text in operation.shown or ():
@@ -179,24 +147,3 @@ class _Past:
                 self._shown.setdefault(text, operation.returned_s)
                 if not went_back:
                     self._newest = text
-
-
-def _violation(guarantee: Guarantee, read: Operation, missed: Sequence[Operation]) -> Violation:
-    last = missed[-1]
-    past = "written" if guarantee is Guarantee.READ_YOUR_WRITES else "seen"
-    return Violation(
-        guarantee=guarantee,
-        mode=read.mode,
-        read=read.index,
-        missed=tuple(write.index for write in missed),
-        said=(
-            f"{read.client} had {past} {_name(last)} of {'/'.join(read.place)}, and asked"
-            f" {read.node} at {read.invoked_s:.3f} s, which showed nothing of it"
-        ),
-    )
-
-
-def _name(write: Operation) -> str:
-    """`c1#7`: who wrote it, and which of his writes it is."""
-    value = None if write.written is None else named(write.written)
-    return f"operation {write.index}" if value is None else f"{value.client}#{value.number}"

@@ -1,18 +1,17 @@
-"""Siblings are exactly the writes that nobody replaced: F = Max(acked + (info that is in F)).
+"""In the end, the siblings of a key are exactly the writes that no other write replaced.
 
-Exact in both directions: nothing that is still current is missing, and nothing is kept that was
-replaced, whether by a write that was acknowledged or by one of which that is only known because it
-is there. What failed for certain, and what nobody wrote, is nowhere.
+No current write is missing, and no replaced, refused or invented one is kept. A write with an
+unknown outcome counts if it is stored.
 
-Tombstones are anonymous, and are forgotten some time after nothing else is left. So they are only
-held to be no more than there were deletes, and to have removed what all these deletes replaced.
+Tombstones do not name their delete, and are collected. So there must only be no more of them than
+deletes, and what all deletes replaced must be gone.
 """
 
 from collections.abc import Iterator
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.checkers.support.objects import ObjectHistory, histories, undumped
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Action, Trial
@@ -21,26 +20,23 @@ RULE: Final = "siblings are exactly the writes that nobody replaced"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Hold every object with siblings against its history.
-
-    Replicas that differ are no set of siblings: such objects are left to the rule of convergence.
-    """
+    """Compare each key with siblings to its history, if its replicas are equal."""
     objects = histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if one.ending.is_settled]
     most = max((len(one.ending.texts) for one in judged), default=0)
     kept = (
-        f"{counted(len(judged), 'object')} ended with exactly the values that nobody had replaced,"
-        f" {most} at most"
+        f"{counted(len(judged), 'key')} ended with exactly the values that nobody had replaced,"
+        f" at most {most} for a key"
     )
     if left_out := len(objects) - len(judged):
-        kept += f"; left out: {counted(left_out, 'object')} whose replicas differ"
+        kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"
     return ruled(
         RULE,
         trial,
         is_safety=True,
         kept=kept,
         breaches=[breach for one in judged for breach in _wrong(one)],
-        unknown=[one.ending.missing for one in objects if one.ending.missing],
+        unknown=undumped(objects),
     )
 
 
@@ -56,9 +52,8 @@ def _wrong(one: ObjectHistory) -> Iterator[Breach]:
 
 
 def _missing(one: ObjectHistory) -> Iterator[Breach]:
-    stored = {index for text in one.ending.texts for index in one.writers_of(text)}
-    acked = {write.index for write in one.acked}
-    # A delete whose outcome is unknown may have been applied, and forgotten since.
+    stored, acked = one.stored, {write.index for write in one.acked}
+    # A delete whose outcome is unknown may have been applied, and its tombstone collected.
     replaced = one.causality.possibly_below(stored | acked | set(one.deletes))
     for write in one.acked:
         if write.action is Action.PUT and write.index not in stored | replaced:
@@ -85,5 +80,5 @@ def _surplus(one: ObjectHistory) -> Iterator[Breach]:
         elif not of_text:
             failed = one.causality.writers_of(text)
             who = told(one.operation(failed[0])) if failed else repr(text[:60])
-            why = "failed for certain" if failed else "was written by nobody"
+            why = "was refused" if failed else "was written by nobody"
             yield Breach(f"{who} is in {at(one.place)}, but {why}", failed, one.place)

@@ -1,11 +1,7 @@
-"""Staleness: how many reads missed what was acknowledged before they began, by how much, how long.
+"""Stale reads: how many there were, how many writes they missed (k), and for how long (t).
 
-A read is stale if it missed (`missed`) a write that had been acknowledged before the read was sent.
-k is how many it missed, t how long before the read the oldest of them was acknowledged (Bailis et
-al., "Probabilistically Bounded Staleness for Practical Partial Quorums", 2012, count the same).
-
-Seen from the write's side (as Jepsen's set-full has it): how long after its acknowledgement was the
-last read that still missed it?
+A read is stale if it missed (`missed`) a write that was acknowledged before the read was sent. k
+and t are those of Bailis et al., "Probabilistically Bounded Staleness", 2012.
 """
 
 import math
@@ -13,6 +9,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from statistics import median_low
 from typing import NamedTuple
 
 from chaos.checkers.missed import (
@@ -26,11 +23,11 @@ from chaos.checkers.missed import (
 from chaos.checkers.support.memo import kept
 from chaos.model.findings import Figure
 from chaos.model.modes import Mode
-from chaos.model.recording import Action, Operation, Trial
+from chaos.model.recording import Operation, Trial
 
 
 class ReadCheck(NamedTuple):
-    """One read, held against what was acknowledged before it.
+    """One read, compared with what was acknowledged before it.
 
     Attributes:
         operation: its index.
@@ -66,11 +63,7 @@ def read_checks(
 ) -> tuple[ReadCheck, ...]:
     """All successful reads, in the order in which they were sent.
 
-    Args:
-        operations: of any objects.
-        modes: those of the trial; they say which objects keep siblings.
-        alike: hold all objects to what one without siblings can be held to, for comparisons: a read
-            is stale if all that it shows was there before a write that it does not show.
+    With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
     """
     found: list[ReadCheck] = []
     for own in by_object(operations).values():
@@ -115,35 +108,21 @@ def within(
 
 
 class Spread(NamedTuple):
-    """How numbers lie; 0 everywhere if there are none."""
+    """The median and the largest of some numbers; both 0 if there are none."""
 
-    least: float
     median: float
-    p95: float
-    p99: float
     most: float
 
 
 def spread(numbers: Iterable[float]) -> Spread:
-    """Quantiles, each of them one of the numbers (the nearest rank)."""
+    """The median is one of the numbers (the nearest rank)."""
     ordered = sorted(numbers) or [0.0]
-    return Spread(*(ordered[_rank(share, len(ordered))] for share in (0.0, 0.5, 0.95, 0.99, 1.0)))
-
-
-def _rank(share: float, count: int) -> int:
-    return max(math.ceil(share * count) - 1, 0)
+    return Spread(median_low(ordered), ordered[-1])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Staleness:
-    """Some reads together.
-
-    Attributes:
-        reads: how many there were.
-        stale: how many of them missed something.
-        versions: k, of the stale ones.
-        behind_s: t, of the stale ones.
-    """
+    """The number of reads and of stale ones, and k and t of the stale ones."""
 
     reads: int
     stale: int
@@ -157,7 +136,7 @@ class Staleness:
 
 
 def staleness(seen: Iterable[ReadCheck]) -> Staleness:
-    """Sum up."""
+    """Summarise some reads."""
     looked = tuple(seen)
     stale = [read_check for read_check in looked if read_check.is_stale]
     return Staleness(
@@ -169,7 +148,7 @@ def staleness(seen: Iterable[ReadCheck]) -> Staleness:
 
 
 def by_mode_and_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Staleness]:
-    """Sum up for each mode and side that asked, in their order by name."""
+    """Summarise the reads of each mode and side, sorted by name."""
     groups: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode, read_check.side].append(read_check)
@@ -177,7 +156,7 @@ def by_mode_and_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Stalene
 
 
 def by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
-    """Sum up for each mode, in their order by name."""
+    """Summarise the reads of each mode, sorted by name."""
     groups: dict[str, list[ReadCheck]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode].append(read_check)
@@ -185,74 +164,8 @@ def by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
 
 
 def figures(trial: Trial) -> tuple[Figure, ...]:
-    """For each mode, how many percent of a trial's reads were stale."""
+    """For each mode, the percentage of a trial's reads that were stale."""
     return tuple(
         Figure(label=f"stale reads, {mode}", measured=found.percent, unit="%", trial=trial.name)
         for mode, found in by_mode(read_checks(trial.operations, trial.head.modes)).items()
     )
-
-
-# ---- from the writes' side
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settling:
-    """What became visible of the acknowledged PUTs, and when.
-
-    Attributes:
-        settled_after_s: of those that every later read showed, or what replaced them: from the
-            acknowledgement until the last read that did not was sent; 0 if all did.
-        still_missed: indexes of those that the last read missed.
-        never_read: how many nobody read after they were acknowledged.
-    """
-
-    settled_after_s: tuple[float, ...]
-    still_missed: tuple[int, ...]
-    never_read: int
-
-    @property
-    def spread_s(self) -> Spread:
-        """Quantiles of the time it took."""
-        return spread(self.settled_after_s)
-
-
-def settling(operations: Iterable[Operation], seen: Iterable[ReadCheck]) -> Settling:
-    """How long acknowledged PUTs took to be seen by everybody.
-
-    Args:
-        operations: of any objects.
-        seen: their `sights`.
-    """
-    read_s, missed_s = _last_reads(operations := tuple(operations), tuple(seen))
-    settled_after_s: list[float] = []
-    still_missed: list[int] = []
-    never_read = 0
-    for write in acknowledged(operations):
-        if write.action is not Action.PUT:
-            continue
-        last_s = read_s.get(write.place, -math.inf)
-        last_missed_s = missed_s.get(write.index, write.returned_s)
-        if last_s <= write.returned_s:
-            never_read += 1
-        elif write.index in missed_s and last_missed_s >= last_s:
-            still_missed.append(write.index)
-        else:
-            settled_after_s.append(last_missed_s - write.returned_s)
-    return Settling(
-        settled_after_s=tuple(settled_after_s),
-        still_missed=tuple(still_missed),
-        never_read=never_read,
-    )
-
-
-def _last_reads(
-    operations: Sequence[Operation], seen: Sequence[ReadCheck]
-) -> tuple[dict[tuple[str, str], float], dict[int, float]]:
-    """When each object was read last, and when each write was missed last."""
-    places = {operation.index: operation.place for operation in operations}
-    read_s: dict[tuple[str, str], float] = {}
-    missed_s: dict[int, float] = {}
-    for read_check in sorted(seen, key=lambda read_check: read_check.at_s):
-        read_s[places[read_check.operation]] = read_check.at_s
-        missed_s.update(dict.fromkeys(read_check.missed, read_check.at_s))
-    return read_s, missed_s

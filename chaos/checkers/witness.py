@@ -1,15 +1,13 @@
-"""The lab's own rules: every fault moved something, and every tool was seen to work.
+"""The lab's checks on itself: every fault had an effect, and every tool passed its probe.
 
-A cut that cuts nothing lets every store pass. So for each fault something must have changed that
-only this kind of fault changes in a cluster which is otherwise well: figures and requests of its
-window are held against the calm parts of the trial. Where nothing moved, nothing may be concluded.
+A cut that cuts nothing lets every store pass. So the figures and requests during each fault are
+compared with the calm parts of the trial, and must show a sign that is typical of its kind.
 
-Faults that overlap share their signs; those of processes, clocks and disks are looked for at the
-very node, and every broken link between nodes must have carried something at some time.
+Overlapping faults share their signs. Signs of a process, clock or disk must be at that node.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from statistics import quantiles
@@ -17,15 +15,17 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.support.messages import counted, ruled
 from chaos.checkers.support.processes import Life, grown, is_another, lives
+from chaos.checkers.support.spans import extent, merged
 from chaos.model.findings import RuleOutcome
 from chaos.model.modes import Conflicts
 from chaos.model.recording import Action, Fault, Operation, Outcome, Sample, Trial
+from chaos.model.windows import Window
 
-FELT: Final = "every fault was felt"
-PROVED: Final = "the lab's tools were seen to work"
+FELT: Final = "every fault had an effect"
+PROVED: Final = "the lab's faults passed their self-test"
 
 LAG_S: Final = 1.0
-"""So long after a fault is over its consequences still come in: time-outs, looks at counters."""
+"""So long after a fault is over its consequences still come in: timeouts, samples."""
 
 _TIMES: Final = 1.5
 """What happens in calm times too must happen this much more often to be a sign."""
@@ -54,41 +54,28 @@ _MENDING: Final = (
 )
 
 
-class _Span(NamedTuple):
-    from_s: float
-    until_s: float
-
-
 class _Scene:
-    """A trial, and what it was like in calm times.
-
-    What is broken from the first request to the last, like a delay on all links, is no exception
-    there but the rule, and calm times are those with nothing else.
-
-    Attributes:
-        calm: requests that came and went in calm times.
-        lives: of the nodes.
-    """
+    """A trial and its `calm` requests. A fault that lasts the whole trial counts as calm."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial
         self._operations = sorted(trial.operations, key=lambda operation: operation.invoked_s)
         self._invoked_s = [operation.invoked_s for operation in self._operations]
-        spans = [_span(fault, trial) for fault in trial.head.faults]
-        self._broken = _joined(span for span in spans if not self.is_all(span))
+        spans = [extent(fault, trial.head.duration_s) for fault in trial.head.faults]
+        self._broken = merged(span for span in spans if not self.is_all(span))
         self.calm = [o for o in self._operations if self.is_calm(o.invoked_s, o.returned_s)]
         self.lives: Sequence[Life] = lives(trial.samples)
 
     def is_calm(self, from_s: float, until_s: float) -> bool:
-        """Whether nothing came to be broken in all that time, nor was shortly before."""
+        """Whether no fault was in force in that time, or shortly before."""
         later = bisect_left(self._broken, until_s, key=lambda span: span.from_s)
         return not later or self._broken[later - 1].until_s + LAG_S < from_s
 
-    def is_all(self, span: _Span) -> bool:
+    def is_all(self, span: Window) -> bool:
         """Whether every request was sent in that time."""
         return len(self.asked(span)) == len(self._operations) >= _REQUESTS_MIN
 
-    def asked(self, span: _Span) -> Sequence[Operation]:
+    def asked(self, span: Window) -> Sequence[Operation]:
         """The requests that were sent meanwhile."""
         first = bisect_left(self._invoked_s, span.from_s)
         return self._operations[first : bisect_right(self._invoked_s, span.until_s)]
@@ -100,7 +87,7 @@ class _Window:
 
     scene: _Scene
     fault: Fault
-    span: _Span
+    span: Window
 
     @cached_property
     def samples(self) -> Sequence[Sample]:
@@ -136,7 +123,7 @@ class _Window:
 
 
 _Sign = Callable[[_Window], str]
-"""What moved, in words; "" if nothing did."""
+"""The sign that it found, in words; "" if none."""
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -144,18 +131,20 @@ def check(trial: Trial) -> RuleOutcome:
     scene = _Scene(trial)
     felt, unfelt = [], []
     for fault in trial.head.faults:
-        span = _span(fault, trial)
+        span = extent(fault, trial.head.duration_s)
         window = _Window(scene=scene, fault=fault, span=span)
         signs = (sign(window) for sign in _SIGNS.get(fault.kind, ()))
         if sign := next(filter(None, signs), ""):
-            felt.append(f"{fault.said}: {sign}")
+            felt.append(f"“{fault.said}”: {sign}")
         else:
             when = f"{fault.kind}, {span.from_s:.1f} to {span.until_s:.1f} s"
             unfelt.append(f"no sign of {fault.said!r} ({when}) in any figure or request")
     unfelt += _silent_links(trial)
     shown = "; ".join([*dict.fromkeys(felt)][:_SIGNS_TOLD])
     kept = (
-        f"{counted(len(felt), 'fault')} moved something: {shown}" if felt else "nothing was broken"
+        f"{counted(len(felt), 'fault')}, each with a sign. {shown}"
+        if felt
+        else "nothing was broken"
     )
     return ruled(FELT, trial, kept=kept, unknown=unfelt)
 
@@ -165,25 +154,10 @@ def probes_passed(trial: Trial) -> RuleOutcome:
     probes = trial.head.probes
     failed = [f"the probe of {p.name} failed: {p.said}" for p in probes if not p.passed]
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
-        failed.append("the network was broken with tools that nobody had tried")
+        failed.append("the network was broken without a probe of the tools")
     names = ", ".join(probe.name for probe in probes)
     kept = f"{counted(len(probes), 'probe')} passed: {names}" if probes else "nothing was probed"
     return ruled(PROVED, trial, kept=kept, unknown=failed)
-
-
-def _span(fault: Fault, trial: Trial) -> _Span:
-    until_s = trial.head.duration_s if fault.ended is None else fault.ended.until_s
-    return _Span(fault.began.from_s, until_s)
-
-
-def _joined(spans: Iterable[_Span]) -> list[_Span]:
-    """The same time in spans that do not touch, by their beginning."""
-    joined: list[_Span] = []
-    for span in sorted(spans):
-        if joined and span.from_s <= joined[-1].until_s:
-            span = _Span(joined[-1].from_s, max(joined.pop().until_s, span.until_s))
-        joined.append(span)
-    return joined
 
 
 def _ends(target: str) -> tuple[str, ...]:
@@ -195,11 +169,11 @@ def _ends(target: str) -> tuple[str, ...]:
 
 
 def _taken_for_down(window: _Window) -> str:
-    """A node thinks that it reaches fewer than there are."""
+    """A node considered another one down."""
     lowest = _lowest(window, "up")
     if lowest is None or lowest[0] >= len(window.members):
         return ""
-    return f"{lowest[1]} took {lowest[0]:.0f} of {len(window.members)} nodes for up"
+    return f"{lowest[1]} saw only {lowest[0]:.0f} of {len(window.members)} nodes as up"
 
 
 def _disconnected(window: _Window) -> str:
@@ -211,7 +185,7 @@ def _disconnected(window: _Window) -> str:
 
 
 def _lowest(window: _Window, figure: str) -> tuple[float, str] | None:
-    """The smallest of a figure that any who would notice told, and who it was."""
+    """The lowest value of a figure among the observers, and its node."""
     told = [
         (figures[figure], node)
         for sample in window.samples
@@ -222,11 +196,11 @@ def _lowest(window: _Window, figure: str) -> tuple[float, str] | None:
 
 
 def _in_trouble(window: _Window) -> str:
-    """Nodes failed each other more often than in calm times."""
-    return _rose(window.scene, window.span, _TROUBLE, "times a node failed another")
+    """Requests between nodes failed more often than in calm times."""
+    return _rose(window.scene, window.span, _TROUBLE, "failed requests between nodes")
 
 
-def _rose(scene: _Scene, span: _Span, names: Sequence[str], said: str) -> str:
+def _rose(scene: _Scene, span: Window, names: Sequence[str], said: str) -> str:
     """Whether counters rose faster than in calm times; what they count, as `said` has it."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
@@ -268,12 +242,12 @@ def _slower(window: _Window) -> str:
 
 
 def _concerns(operation: Operation, end: str) -> bool:
-    """Whether a node or client has to do with a request; "" has with all."""
+    """Whether a request involves this node or client; "" matches all."""
     return end in ("", operation.node, operation.client, operation.client.partition(".")[0])
 
 
 def _probed(window: _Window) -> str:
-    """What lasts all the time cannot be held against calm times; then a probe counts."""
+    """A fault that lasts the whole trial has no calm to compare with, so its probe counts."""
     if not window.scene.is_all(window.span):
         return ""
     for probe in window.scene.trial.head.probes:
@@ -283,10 +257,7 @@ def _probed(window: _Window) -> str:
 
 
 def _silent_links(trial: Trial) -> Iterator[str]:
-    """Broken links between nodes that never carried a byte: it goes some other way.
-
-    Nodes send each other heartbeats all the time, so every link carries something.
-    """
+    """Broken links that never carried a byte, not even a heartbeat: traffic bypasses them."""
     known = [sample.link_bytes for sample in trial.samples if sample.link_bytes]
     nodes = frozenset(trial.head.nodes)
     targets = {_ends(target) for fault in trial.head.faults for target in fault.targets}
@@ -300,7 +271,7 @@ def _silent_links(trial: Trial) -> Iterator[str]:
 
 
 def _ended(window: _Window) -> str:
-    """The process was seen to be no more."""
+    """A sample saw that the process had exited."""
     for sample in window.samples:
         for node in sorted(window.nodes):
             if sample.states.get(node) in ("stopped", "died"):
@@ -315,7 +286,7 @@ def _started_anew(window: _Window) -> str:
         before = [figures for at_s, figures in seen if at_s <= window.span.from_s]
         after = [figures for at_s, figures in seen if at_s > window.span.from_s]
         if before and any(is_another(before[-1], figures) for figures in after):
-            return f"{node} started anew"
+            return f"{node} restarted"
     return ""
 
 
@@ -325,8 +296,8 @@ def _refilled(window: _Window) -> str:
     divergent = max((sample.divergent or 0 for sample in later), default=0)
     if divergent:
         return f"{divergent} of {later[-1].watched} watched keys were not on all their primaries"
-    until_the_end = _Span(window.span.from_s, window.scene.trial.head.duration_s)
-    return _rose(window.scene, until_the_end, _MENDING, "keys were mended")
+    until_the_end = Window(window.span.from_s, window.scene.trial.head.duration_s)
+    return _rose(window.scene, until_the_end, _MENDING, "keys were repaired")
 
 
 # -- signs of a wrong clock ----------------------------------------------------------------------
@@ -397,8 +368,7 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
 
 _OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "reset"})
 
-# Slowness is no sign of what stops bytes: put a cut that never was into a healthy take, and on a
-# busy machine requests are "slower" every other time. It counts where a fault may do nothing else.
+# Slower requests do not count for a cut: a busy machine would often show them without one.
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _failed_more, _in_trouble),
     "latency": (_slower, _in_trouble, _probed),
@@ -406,7 +376,7 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "torn": (_failed_more, _disconnected, _in_trouble, _slower, _probed),
     "reset": (_failed_more, _disconnected, _in_trouble, _probed),
     "kill": (_started_anew, _ended, _taken_for_down),
-    # That it is paused is what the lab wanted; whether it is, the others know.
+    # The lab's own record of a pause proves nothing; other nodes must have noticed it.
     "pause": (_taken_for_down, _failed_more, _in_trouble),
     "wipe": (_refilled,),
     "clock": (_clock_differs,),

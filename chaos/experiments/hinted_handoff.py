@@ -29,7 +29,7 @@ DELIVERED_S_MAX: Final = 15.0
 
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
-SURVIVE: Final = "hints survive the crash of who keeps them"
+SURVIVE: Final = "hints survive a crash of the node that holds them"
 ALONE: Final = "hints did it alone"
 AT_ONCE: Final = "who keeps hints delivers them, whoever else is down"
 

@@ -23,7 +23,7 @@ MENDED_S_MAX: Final = 10.0
 
 BEHIND: Final = "keys that replicas held unlike before they were read"
 LEFT: Final = "keys that they hold unlike afterwards"
-MENDED: Final = "a read mends what it finds"
+MENDED: Final = "one read repairs the replicas of its key"
 
 
 def mended(trials: Sequence[Trial]) -> Findings:

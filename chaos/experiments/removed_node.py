@@ -25,7 +25,7 @@ _LOOK_S: Final = 0.05
 
 BACK: Final = "nodes that take the removed node for a member"
 FORGOT: Final = "times that a node had known of the removal, and did no more"
-REMOVED: Final = "who was removed stays removed"
+REMOVED: Final = "a removed node stays removed"
 
 
 def stays_removed(trial: Trial) -> RuleOutcome:

@@ -10,10 +10,17 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
+from chaos.checkers.support.counters import (
+    HINTS_DELIVERED,
+    HINTS_STORED,
+    MENDED,
+    READ_REPAIRS,
+    rise,
+)
 from chaos.checkers.support.messages import at, counted, listed, told
+from chaos.checkers.support.spans import extent
 from chaos.model.findings import Breach, Judgement, RuleOutcome, deciding
-from chaos.model.recording import Action, Fault, Operation, Outcome, Recording, Trial
+from chaos.model.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.report.words import short
 
 _NEIGHBOURS: Final = 2
@@ -28,8 +35,8 @@ _MARKS: Final = {
     "moved": "all partitions have moved",
 }
 _WORK: Final = {
-    "hints stored": ("hints_stored_total",),
-    "hints delivered": ("hints_delivered_total",),
+    "hints stored": HINTS_STORED,
+    "hints delivered": HINTS_DELIVERED,
     "read repairs": READ_REPAIRS,
     "keys repaired by anti-entropy": MENDED,
     "keys copied to new replicas": ("move_keys_copied_total",),
@@ -164,7 +171,7 @@ class _Case:
         active = [
             fault.said
             for fault in head.faults
-            if fault.began.from_s <= one.returned_s and _end_s(fault) >= one.invoked_s
+            if fault.began.from_s <= one.returned_s and extent(fault).until_s >= one.invoked_s
         ]
         said = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
         ordered_s, moved_s = head.mark_s("ordered"), head.mark_s("moved") or head.duration_s
@@ -183,7 +190,7 @@ class _Case:
         """When faults began and ended, and when the members changed."""
         head = self.trial.head
         begun = [(fault.began.from_s, fault.said) for fault in head.faults]
-        ended = [(_end_s(f), f.said) for f in head.faults if f.ended and f.ended != f.began]
+        ended = [(f.ended.until_s, f.said) for f in head.faults if f.ended and f.ended != f.began]
         events = [Event(m.at_s, "fault", _MARKS[m.name]) for m in head.marks if m.name in _MARKS]
         for moments, form in ((begun, "{}"), (ended, "end of “{}”")):
             groups: list[tuple[float, list[str]]] = []
@@ -238,10 +245,6 @@ class _Case:
             self._changes(),
             key=lambda event: min((abs(event.at_s - one.invoked_s) for one in anchors), default=0),
         )[:_CHANGES_MAX]
-
-
-def _end_s(fault: Fault) -> float:
-    return float("inf") if fault.ended is None else fault.ended.until_s
 
 
 def _duration(seconds: float) -> str:

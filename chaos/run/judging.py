@@ -27,10 +27,10 @@ from chaos.model.links import PAST, CutKind
 from chaos.model.recording import LATE, Outcome, Recording, Trial
 from chaos.report.notes import Notes
 
-AS_PREDICTED: Final = "what was measured is what was predicted"
-SENT: Final = "the lab sent what it meant to send"
-TO_THE_END: Final = "the script was performed to its end"
-TRIED: Final = "there is something to judge"
+AS_PREDICTED: Final = "measurements match the predictions"
+SENT: Final = "the planned load was sent"
+TO_THE_END: Final = "the trial ran to its end"
+TRIED: Final = "the trial had its faults and acknowledged writes"
 
 
 def judge(experiment: Experiment, recording: Recording) -> Judgement:

@@ -19,12 +19,12 @@ RUN_S_MAX = 170.0
 
 PASS, FAIL, INVALID = 0, 1, 3
 
-PREDICTED = "what was measured is what was predicted"
+PREDICTED = "measurements match the predictions"
 LOST = "no acknowledged write is lost"
 OVERLAP = "with strict quorums and R + W > N, no read misses an acknowledged write"
 SIBLINGS = "siblings are exactly the writes that nobody replaced"
-EQUAL = "replicas converge without reads"
-REFUSED = "what failed for certain is never seen"
+EQUAL = "replicas converge once the load has stopped"
+REFUSED = "a refused write is never seen"
 
 FOUND_BY = {
     "acknowledges_before_commit": ("kill-storm", LOST),
@@ -34,24 +34,30 @@ FOUND_BY = {
     "compares_counts_of_keys": ("lost-disk", EQUAL),
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
-    "cuts_long_values": ("baseline", "what is read is whole"),
+    "cuts_long_values": ("baseline", "every value that is read was written to its key"),
     "dates_writes_by_the_second": ("wrong-clock", PREDICTED),
     "delivers_hints_to_a_neighbour": ("hinted-handoff", EQUAL),
-    "denies_one_key_in_20": ("half-split", "in the end every node shows what is there"),
-    "drops_by_time": ("expiry", "nothing comes back"),
+    "denies_one_key_in_20": (
+        "half-split",
+        "in the end every node answers with what the replicas hold",
+    ),
+    "drops_by_time": ("expiry", "no deleted or replaced value comes back"),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
-    "forgets_the_context_of_a_delete": ("deletes", "nothing comes back"),
-    "forgets_tombstones_early": ("deletes", "nothing comes back"),
-    "gossip_revives_the_removed": ("removed-node", "who was removed stays removed"),
+    "forgets_the_context_of_a_delete": ("deletes", "no deleted or replaced value comes back"),
+    "forgets_tombstones_early": ("deletes", "no deleted or replaced value comes back"),
+    "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
     "ignores_contexts": ("cart", SIBLINGS),
-    "keeps_hints_in_memory": ("hinted-handoff", "hints survive the crash of who keeps them"),
+    "keeps_hints_in_memory": (
+        "hinted-handoff",
+        "hints survive a crash of the node that holds them",
+    ),
     "knows_nothing_after_a_restart": ("kill-storm", OVERLAP),
     "merges_by_wall_clock": ("siblings-or-clocks", LOST),
     "never_compares_the_last_partition": ("lost-disk", EQUAL),
     "never_flushes": ("power-cut", LOST),
-    "prunes_long_clocks": ("kill-storm", "nothing comes back"),
-    "repairs_with_the_older_state": ("read-repair", "a read mends what it finds"),
+    "prunes_long_clocks": ("kill-storm", "no deleted or replaced value comes back"),
+    "repairs_with_the_older_state": ("read-repair", "one read repairs the replicas of its key"),
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "trusts_its_own_clock": ("expiry", "a value lives as long as its TTL says, through every node"),
 }
@@ -103,7 +109,7 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
         toxiproxy_bin, tmp_path, "isolate-one", "--cut", "drop", "--bypass", "n1>n2"
     )
     assert status == INVALID, broken
-    assert broken.get("the lab's tools were seen to work") == "invalid", broken
+    assert broken.get("the lab's faults passed their self-test") == "invalid", broken
 
 
 @pytest.mark.quick

@@ -1,1 +1,1 @@
-"""Histories of any store: files in which somebody noted what clients asked and were told."""
+"""Checks histories of any store: files that log what clients asked and were told."""

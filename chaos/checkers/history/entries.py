@@ -23,12 +23,7 @@ _SHOWN_MAX: Final = 40
 
 
 class Entry(NamedTuple):
-    """One object.
-
-    Attributes:
-        place: where it begins: `line 7`, or `line 1, object 7` where others begin there before it.
-        fields: what it says.
-    """
+    """One JSON object; `place` is `line 7`, or `line 1, object 7` if it is not the first there."""
 
     place: str
     fields: dict[str, object]

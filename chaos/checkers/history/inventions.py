@@ -1,4 +1,4 @@
-"""Reads that show what was never there: written by nobody, or certainly not, or only afterwards."""
+"""Reads of a value that nobody wrote, whose write failed, or that was written only later."""
 
 from collections.abc import Iterator
 

@@ -1,7 +1,7 @@
-"""What a history proves about a store, by the rules that need nothing but the clients' words.
+"""Judges a history by the rules that need only what clients saw.
 
-A rule is broken only if no store that keeps it can have given these answers. Which rules a store
-has to keep is for whoever judges it to say; `LEVELS` has names for the usual choices.
+A rule is broken only if no store that keeps it could have given these answers. The caller chooses
+which rules the store must keep; `LEVELS` names the usual choices.
 """
 
 import enum
@@ -16,7 +16,7 @@ from chaos.checkers.history.reads import SETTLED_S, Reads
 from chaos.checkers.missed import is_read
 from chaos.checkers.sessions import Guarantee
 from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.model.findings import RuleOutcome, Verdict
+from chaos.model.findings import RuleOutcome, Verdict, overall
 from chaos.model.recording import Trial, TrialHead
 
 
@@ -51,19 +51,14 @@ _NOT_READ: Final = "no read that counts followed an acknowledged write to its ke
 
 
 class Judged(NamedTuple):
-    """What was found.
-
-    Attributes:
-        rules: the outcome of each, in their order; INVALID if the history does not tell.
-        remark: what was left out; "" if nothing was.
-    """
+    """The outcome of each rule, INVALID if undecided, and a remark on what was left out."""
 
     rules: tuple[RuleOutcome, ...]
     remark: str = ""
 
 
 def judge(history: History) -> Judged:
-    """Hold a history against every rule."""
+    """Check every rule."""
     count = sum(map(is_read, history.operations))
     if not count:
         return Judged(tuple(_outcome(rule, unknown=["no read was answered"]) for rule in Rule))
@@ -88,9 +83,8 @@ def judge(history: History) -> Judged:
 
 
 def decide(judged: Judged, level: str) -> Verdict:
-    """What is to be said of a store that promises so much: one of `LEVELS`."""
-    found = {outcome.verdict for outcome in judged.rules if outcome.rule in LEVELS[level]}
-    return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
+    """The verdict on a store that promises one of `LEVELS`."""
+    return overall(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 
 
 # ---- each rule in words
@@ -104,7 +98,7 @@ def _outcome(
     breaches: Sequence[Breach] = (),
     unknown: Sequence[str] = (),
 ) -> RuleOutcome:
-    """What is broken is broken, whatever else is not known."""
+    """A breach counts even if something else is unknown."""
     return ruled(
         rule,
         _NO_TRIAL,

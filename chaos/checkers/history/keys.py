@@ -1,4 +1,4 @@
-"""Each key of a history by itself, with the operations that say which write a read shows."""
+"""Splits a history by key, and sets aside reads whose write is ambiguous."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ class Key(NamedTuple):
 
 
 def keys(history: History) -> Iterator[Key]:
-    """All of them."""
+    """Each key of a history."""
     for own in by_object((*history.operations, *history.contexts)).values():
         effective = [op for op in own if not (op.is_write and op.outcome is Outcome.FAIL)]
         writes = Counter(op.written for op in effective if op.action is Action.PUT)

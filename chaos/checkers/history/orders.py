@@ -21,13 +21,7 @@ GIVEN_UP_MAX: Final = 10
 
 @dataclass(slots=True, kw_only=True)
 class Orders:
-    """What came of the search.
-
-    Attributes:
-        keys: how many there are.
-        refuted: those that are not linearizable.
-        undecided: those of which nothing is known.
-    """
+    """The number of keys, those that are not linearizable, and those that were given up."""
 
     keys: int
     refuted: list[Breach] = field(default_factory=list)
@@ -35,12 +29,7 @@ class Orders:
 
 
 def search(history: History, suspects: Iterable[Breach]) -> Orders:
-    """Look for an order of the operations on each key.
-
-    Args:
-        history: all of it.
-        suspects: reads that missed something, with the write.
-    """
+    """Search each key for an order. `suspects` are reads that missed a write, with that write."""
     keys = by_object(history.operations)
     proofs: dict[str, tuple[int, ...]] = {}
     for suspect in suspects:
@@ -67,9 +56,9 @@ def _breach(history: History, key: str, result: NotLinearizable) -> Breach:
 def _on_these_values(
     history: History, own: Iterable[Operation], few: Iterable[int]
 ) -> list[Operation]:
-    """The operations on all values of a few, and those that leave or show nothing.
+    """The operations on the values that `few` touch, and those that write or read nothing.
 
-    A history that has an order has one without a value and all its reads.
+    If these have no order, the whole history has none.
     """
     texts: set[str | None] = set()
     for operation in map(history.operation, few):

@@ -1,7 +1,6 @@
-"""A history file as operations, as the checkers have them; docs/histories.md has the format.
+"""Parses a history file into operations; docs/histories.md has the format.
 
-What makes no sense is refused, with its line, what was needed and what was found: a rule that looks
-at a misread history convicts a store that is innocent.
+Anything doubtful is refused with its line, because a misread history convicts a correct store.
 """
 
 import json
@@ -23,7 +22,7 @@ from chaos.model.recording import Action, Operation, Outcome
 OPERATIONS_MAX: Final = 200_000
 
 OF_A_KEY_MAX: Final = 10_000
-"""Each read is held against the writes to its key, so the work grows with the square of this."""
+"""Each read is compared with the writes to its key, so the work grows with the square of this."""
 
 ONE_VALUE: Final = Mode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
 """Stands for any store that has one value for a key; checkers look only at `conflicts`."""
@@ -61,7 +60,6 @@ class History:
         return () if self.keeps_siblings else (ONE_VALUE,)
 
     def operation(self, index: int) -> Operation:
-        """The one of that index."""
         return self.operations[index - 1]
 
     def place(self, index: int) -> str:
@@ -100,7 +98,6 @@ class _Reader:
     clock: tuple[Clock, str] | None = None
 
     def history(self) -> History:
-        """All of it."""
         _one_at_a_time(self.operations, self.places)
         zero_s = _zero_s(self.operations)
         return History(
@@ -111,7 +108,6 @@ class _Reader:
         )
 
     def add(self, entry: Entry) -> None:
-        """Read one more."""
         self._note_id(entry)
         client, key = _text(entry, "client"), _text(entry, "key")
         action, outcome = _word(entry, "op", _ACTIONS), _word(entry, "result", _OUTCOMES)
@@ -180,7 +176,7 @@ class _Reader:
         return () if entry.fields["value"] is None else (_text(entry, "value"),)
 
     def _based(self, entry: Entry, operation: Operation) -> Operation:
-        """The operation, after a read of what it saw."""
+        """Base a write that has `saw` on an artificial read of these values."""
         if not operation.is_write or entry.fields.get("saw") is None:
             return operation
         context = msgspec.structs.replace(
@@ -270,7 +266,7 @@ def _one_at_a_time(operations: Iterable[Operation], places: Sequence[str]) -> No
 
 
 def _zero_s(operations: Iterable[Operation]) -> float:
-    """Where the times that are shown count from: the first, if the file counts from long ago."""
+    """The origin of displayed times: the first operation, if the file counts from long ago."""
     first_s = min((operation.invoked_s for operation in operations), default=0.0)
     return first_s if abs(first_s) > _DAY_S else 0.0
 

@@ -1,7 +1,4 @@
-"""Reads that missed what was acknowledged before, and what that proves to be lost.
-
-What a read may leave out is for `missed` to say.
-"""
+"""Finds stale reads, and writes that the last read of their key proves lost."""
 
 from typing import Final
 

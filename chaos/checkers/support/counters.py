@@ -1,15 +1,22 @@
-"""What the nodes counted between two instants, over all of them and all their processes. Pure."""
+"""What the nodes counted, summed over nodes and across restarts. Pure."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from chaos.checkers.support.processes import Life, lives
-from chaos.model.recording import Trial
+from chaos.model.recording import Sample, Trial
 
 MENDED: Final = ("exchange_keys_pulled_total", "exchange_keys_pushed_total")
-"""Keys that anti-entropy brought from one node to another, by whoever asked for it."""
+"""Keys that anti-entropy copied between nodes."""
 
 READ_REPAIRS: Final = ("read_repairs_total",)
+HINTS_STORED: Final = ("hints_stored_total",)
+HINTS_DELIVERED: Final = ("hints_delivered_total",)
+
+
+def hints_held(sample: Sample) -> float:
+    """How many hints the sampled nodes held together."""
+    return sum(figures.get("hints_held", 0.0) for figures in sample.nodes.values())
 
 
 def rise(
@@ -20,16 +27,9 @@ def rise(
     *,
     nodes: Iterable[str] | None = None,
 ) -> float:
-    """By how much counters grew, by the last looks before both instants.
+    """How much the counters `names` grew between the last samples before the two instants.
 
-    What a process counted between the last look at it and its violent death is not known.
-
-    Args:
-        trial: with its samples.
-        names: counters that begin at zero in each process.
-        from_s: from when on.
-        until_s: until when.
-        nodes: whose; everybody's if not given.
+    What a process counted after its last sample, if it was then killed, is unknown.
     """
     whose = set(trial.head.nodes if nodes is None else nodes)
     return sum(
@@ -40,7 +40,7 @@ def rise(
 
 
 def _at(life: Life, names: Sequence[str], at_s: float) -> float:
-    """What a process had counted by then; nothing, if it was not there yet."""
+    """What a process had counted by then; 0 before its start."""
     seen = [
         figures for when_s, figures in zip(life.at_s, life.figures, strict=True) if when_s <= at_s
     ]

@@ -1,6 +1,6 @@
-"""Keeps what was computed of a recording: several rules need it, and it takes seconds.
+"""Caches what is computed from a recording: several rules need it, and it takes seconds.
 
-Recordings do not change, but are too long to compare, so a result belongs to the very object.
+Recordings are immutable but too large to hash, so the cache goes by identity.
 """
 
 from collections.abc import Callable, Hashable, Iterator
@@ -37,7 +37,7 @@ def kept(
         return cast("Callable[..., _Result]", function)(same.it, *args, **options)
 
     def looked_up(it: _Of, /, *args: _Options.args, **options: _Options.kwargs) -> _Result:
-        if isinstance(it, list | Iterator):  # what may change, or is gone after one look
+        if isinstance(it, list | Iterator):  # mutable, or can be read only once
             return function(it, *args, **options)
         return computed(_Same(it), *args, **cast("dict[str, Hashable]", options))
 

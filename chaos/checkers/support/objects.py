@@ -1,10 +1,8 @@
-"""All that happened to one object, and what was left of it in the end: what most rules look at."""
+"""The history of each key and what was left of it in the end. Most rules start here."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
-from operator import attrgetter
 
 from chaos.checkers.causality import Causality
 from chaos.checkers.support.memo import kept
@@ -27,15 +25,14 @@ Place = tuple[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ending:
-    """What the primaries of an object held in the end, all of them together.
+    """What the primaries of a key held in the end.
 
     Attributes:
-        values: what any of them held.
-        tombstones: the most that one of them held.
-        missing: what is not known about it, in words; "" if every primary was looked at.
-        is_equal: they all held the same. Where some hold nothing and the others only tombstones the
-            deleted object is being forgotten, and that is the same.
-        is_hinted: somebody still kept a hint of the object.
+        values: those of all primaries together.
+        tombstones: the most that one primary held.
+        missing: which primaries were not dumped, in words; "" if all were.
+        is_equal: they all held the same. A tombstone equals nothing, since it is being collected.
+        is_hinted: some node still held a hint of the key.
     """
 
     values: tuple[HeldValue, ...]
@@ -54,14 +51,16 @@ class Ending:
         """The values that are no tombstones."""
         return tuple(dict.fromkeys(value.text for value in self.values if not value.deleted))
 
+    @property
+    def latest(self) -> tuple[HeldValue, ...]:
+        """What last write wins shows: any one of the values with the latest timestamp."""
+        latest_ms = max((value.modified_at_ms for value in self.values), default=0)
+        return tuple(value for value in self.values if value.modified_at_ms == latest_ms)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectHistory:
-    """One object.
-
-    Attributes:
-        operations: all requests for it, by index.
-    """
+    """One key; `operations` are all requests for it, by index."""
 
     place: Place
     conflicts: Conflicts
@@ -71,12 +70,11 @@ class ObjectHistory:
 
     @property
     def writes(self) -> tuple[Operation, ...]:
-        """Those that may have had an effect."""
+        """The writes that may have had an effect."""
         return tuple(w for w in self.causality.writes if w.outcome is not Outcome.FAIL)
 
     @property
     def acked(self) -> tuple[Operation, ...]:
-        """Those that were acknowledged."""
         return tuple(w for w in self.writes if w.outcome is Outcome.OK)
 
     @property
@@ -89,23 +87,26 @@ class ObjectHistory:
         effective = {write.index for write in self.writes}
         return tuple(index for index in self.causality.writers_of(text) if index in effective)
 
+    @property
+    def stored(self) -> set[int]:
+        """Indexes of the writes whose values were left in the end."""
+        return {index for text in self.ending.texts for index in self.writers_of(text)}
+
     def operation(self, index: int) -> Operation:
-        """The one of that index."""
         return next(operation for operation in self.operations if operation.index == index)
 
 
 @kept
 def histories(trial: Trial, conflicts: Conflicts) -> Sequence[ObjectHistory]:
-    """The objects of a trial whose conflicts are dealt with in one way, by bucket and key.
+    """The keys of a trial that handle conflicts in this way, sorted by bucket and key.
 
     Raises:
         RecordingError: an operation has a mode that the trial does not know.
     """
     modes = {mode.name: mode for mode in trial.head.modes}
-    placements = {(p.bucket, p.key): p for p in trial.head.placements}
-    states = states_by_place(trial)
+    placed, states = placements(trial), states_by_place(trial)
     found = []
-    for place, operations in _by_place(trial.operations):
+    for place, operations in by_object(trial.operations).items():
         mode = _mode(modes, operations[0])
         if mode.conflicts is not conflicts:
             continue
@@ -113,12 +114,31 @@ def histories(trial: Trial, conflicts: Conflicts) -> Sequence[ObjectHistory]:
             ObjectHistory(
                 place=place,
                 conflicts=conflicts,
-                operations=operations,
+                operations=tuple(operations),
                 causality=Causality(operations),
-                ending=ending(place, states.get(place, ()), placements.get(place), mode.n),
+                ending=ending(place, states.get(place, ()), placed.get(place), mode.n),
             )
         )
     return found
+
+
+def by_object(operations: Iterable[Operation]) -> dict[Place, list[Operation]]:
+    """The operations on each key, in the order given; keys are sorted."""
+    objects: dict[Place, list[Operation]] = defaultdict(list)
+    for operation in operations:
+        objects[operation.place].append(operation)
+    return {place: objects[place] for place in sorted(objects)}
+
+
+@kept
+def placements(trial: Trial) -> Mapping[Place, Placement]:
+    """Where each key belongs."""
+    return {(one.bucket, one.key): one for one in trial.head.placements}
+
+
+def undumped(objects: Iterable[ObjectHistory]) -> list[str]:
+    """The keys that cannot be judged because a primary was not dumped, in words."""
+    return [one.ending.missing for one in objects if one.ending.missing]
 
 
 def states_by_place(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
@@ -132,14 +152,7 @@ def states_by_place(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
 def ending(
     place: Place, states: Sequence[ReplicaState], placement: Placement | None, n: int
 ) -> Ending:
-    """How it ended for an object.
-
-    Args:
-        place: which.
-        states: what nodes held of it.
-        placement: its primaries; None if that was not recorded.
-        n: how many primaries it has.
-    """
+    """Compare what the `n` primaries of a key held. `placement` is None if it was not recorded."""
     if placement is None:
         primaries = [state for state in states if state.primary]
         absent = [f"{n - len(primaries)} of {n} replicas"] if len(primaries) < n else []
@@ -154,11 +167,6 @@ def ending(
         is_equal=len({_tag(state) for state in primaries}) <= 1,
         is_hinted=any(state.hinted_for for state in states),
     )
-
-
-def _by_place(operations: Iterable[Operation]) -> list[tuple[Place, tuple[Operation, ...]]]:
-    ordered = sorted(operations, key=lambda operation: (operation.place, operation.index))
-    return [(place, tuple(of)) for place, of in groupby(ordered, key=attrgetter("place"))]
 
 
 def _mode(modes: Mapping[str, Mode], operation: Operation) -> Mode:

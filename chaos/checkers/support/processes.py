@@ -1,8 +1,4 @@
-"""Lives: what was seen of one process of a node, from its start to its end.
-
-Counters of a node begin anew when its process does, so two looks can be subtracted within one life
-only.
-"""
+"""The samples of each process of a node. Counters restart at zero with the process."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,30 +8,15 @@ from chaos.model.recording import Sample
 
 @dataclass(slots=True, kw_only=True)
 class Life:
-    """One process.
-
-    Attributes:
-        at_s: when it was looked at.
-        figures: what it told, each time.
-    """
+    """One process: when it was sampled, and its figures each time."""
 
     node: str
     at_s: list[float] = field(default_factory=list)
     figures: list[Mapping[str, float]] = field(default_factory=list)
 
-    @property
-    def began_s(self) -> float:
-        """When it was first seen."""
-        return self.at_s[0]
-
-    @property
-    def ended_s(self) -> float:
-        """When it was last seen."""
-        return self.at_s[-1]
-
 
 def lives(samples: Iterable[Sample]) -> list[Life]:
-    """All lives of all nodes, in the order of their beginning."""
+    """All processes of all nodes, in the order of their first sample."""
     newest: dict[str, Life] = {}
     found: list[Life] = []
     for sample in samples:
@@ -50,11 +31,11 @@ def lives(samples: Iterable[Sample]) -> list[Life]:
 
 
 def is_another(earlier: Mapping[str, float], later: Mapping[str, float]) -> bool:
-    """Whether two looks at a node saw two processes."""
+    """Whether two samples of a node are of different processes."""
     return earlier.get("os_pid") != later.get("os_pid")
 
 
 def grown(life: Life, names: Sequence[str]) -> list[tuple[float, float, float]]:
-    """By how much counters grew together between one look and the next: from, until, growth."""
+    """How much the counters grew between consecutive samples: from, until, growth."""
     sums = [sum(figures.get(name, 0.0) for name in names) for figures in life.figures]
     return [(life.at_s[i], life.at_s[i + 1], sums[i + 1] - sums[i]) for i in range(len(sums) - 1)]

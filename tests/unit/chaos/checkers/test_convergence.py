@@ -21,7 +21,7 @@ def _converged() -> Told:
 def test_equal_replicas_in_time_pass() -> None:
     outcome = _check(_converged())
     assert outcome.verdict is Verdict.PASS
-    assert "1 object were equal 2.0 s after all was well, of 60 s they may take" in outcome.said
+    assert "2.0 s after faults and load had ended" in outcome.said
 
 
 def test_one_replica_that_differs_fails() -> None:

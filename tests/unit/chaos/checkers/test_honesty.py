@@ -18,7 +18,7 @@ def test_unknown_outcomes_may_surface_or_not() -> None:
     told.ends(late)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "1 write failed for certain, and none of them was ever seen"
+    assert outcome.said == "1 write refused, and no read or replica showed any"
 
 
 def test_a_failed_write_that_is_read_is_found() -> None:

@@ -26,7 +26,7 @@ def test_a_torn_value_is_found() -> None:
     read = told.read((x.written or "")[:-1])
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (read.index,))
-    assert "showed no whole value" in outcome.said
+    assert "showed a damaged value" in outcome.said
 
 
 def test_a_mixture_of_two_siblings_is_found() -> None:
@@ -89,7 +89,7 @@ def test_rubbish_on_a_disk_is_found_on_any_node() -> None:
     told = Told()
     told.ends(told.write("x"))
     told.ends("rubbish", on=["n2", "n5"])
-    assert "b/k on n2, n5 is no whole value: 'rubbish'" in _check(told).said
+    assert "b/k on n2, n5 is a damaged value: 'rubbish'" in _check(told).said
 
 
 def test_a_trial_in_which_nobody_asked_proves_nothing() -> None:

@@ -16,7 +16,7 @@ def test_concurrent_writes_that_the_winner_did_not_know_are_counted_and_no_failu
     told.ends(stamped(y, 20))
     outcome, updates = _check(told), lost_updates(told.trial())
     assert outcome.verdict is Verdict.PASS
-    assert "1 of 2 acknowledged writes were lost to it unseen" in outcome.said
+    assert "1 of 2 acknowledged writes were overwritten unseen" in outcome.said
     assert (updates.acked, updates.lost, updates.share) == (2, 1, 50.0)
     assert updates.by_place == {("b", "k"): (x.index,)}
     assert updates.by_mode == {LWW.name: (2, 1)}

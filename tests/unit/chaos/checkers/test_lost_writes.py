@@ -132,7 +132,7 @@ def test_what_may_still_be_in_a_hint_is_not_called_lost() -> None:
     told.ends(on=["n5"], hinted_for=("n1",))
     outcome = lost_writes.check(told.trial())
     assert outcome.verdict is Verdict.PASS
-    assert "1 object with hints still on their way" in outcome.said
+    assert "1 key with undelivered hints" in outcome.said
 
 
 @pytest.mark.parametrize("primary", PRIMARIES)
@@ -180,7 +180,7 @@ def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -
 def test_buckets_where_the_last_write_wins_are_not_its_business() -> None:
     told = Told(mode=LWW)
     told.write("x")
-    assert "all 0 acknowledged writes to 0 objects" in lost_writes.check(told.trial()).said
+    assert "all 0 acknowledged writes to 0 keys" in lost_writes.check(told.trial()).said
 
 
 def test_an_unknown_mode_is_an_error_of_the_lab() -> None:

@@ -101,7 +101,7 @@ def test_siblings_may_come_and_go_as_contexts_say() -> None:
     assert _found(story) == []
 
 
-def test_violations_are_counted_per_mode_and_told() -> None:
+def test_violations_are_counted_per_mode() -> None:
     story = ByHand()
     story.put("x", 0, 1, by="c1")
     story.get(from_s=2, until_s=3, by="c1")
@@ -111,6 +111,3 @@ def test_violations_are_counted_per_mode_and_told() -> None:
     assert found.percent(SIBLINGS.name, OWN) == 50
     assert found.percent(SIBLINGS.name, SEEN) == 0
     assert found.percent("another mode", OWN) == 0
-    assert found.violations[0].said == (
-        "c1 had written operation 0 of b/k, and asked n1 at 2.000 s, which showed nothing of it"
-    )

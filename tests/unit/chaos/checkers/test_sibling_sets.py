@@ -20,7 +20,7 @@ def test_all_blind_writes_are_siblings_and_so_is_what_surfaced_late() -> None:
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
     assert outcome.said == (
-        "1 object ended with exactly the values that nobody had replaced, 3 at most"
+        "1 key ended with exactly the values that nobody had replaced, at most 3 for a key"
     )
 
 
@@ -84,7 +84,7 @@ def test_a_failed_write_is_nowhere() -> None:
     told.ends(x)
     outcome = _check(told)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (x.index,))
-    assert "failed for certain" in outcome.said
+    assert "was refused" in outcome.said
 
 
 def test_a_value_nobody_wrote_is_nowhere() -> None:
@@ -156,4 +156,4 @@ def test_replicas_that_differ_are_left_to_the_rule_of_convergence() -> None:
     told.ends(x, on=["n3"])
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert "left out: 1 object whose replicas differ" in outcome.said
+    assert "left out: 1 key whose replicas differ" in outcome.said

@@ -9,7 +9,6 @@ from chaos.checkers.staleness import (
     Spread,
     by_mode_and_side,
     read_checks,
-    settling,
     spread,
     staleness,
     within,
@@ -184,36 +183,12 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
     assert staleness(()).percent == 0
 
 
-def test_a_write_has_settled_with_the_last_read_that_missed_it() -> None:
-    story = ByHand()
-    story.put("x", 0, 1)
-    story.get("x", from_s=2, until_s=3)
-    story.get(from_s=4, until_s=5)
-    story.get("x", from_s=6, until_s=7)
-    story.put("y", 0, 1, key="other")
-    story.get(from_s=2, until_s=3, key="other")
-    story.put("z", 0, 1, key="third")
-    found = settling(story.operations, read_checks(story.operations, MODES))
-    assert found.settled_after_s == (3,)
-    assert found.still_missed == (4,)
-    assert found.never_read == 1
-    assert found.spread_s.median == 3
-
-
-def test_a_write_that_was_never_missed_has_settled_at_once() -> None:
-    story = ByHand()
-    story.put("x", 0, 1)
-    story.get("x", from_s=2, until_s=3)
-    found = settling(story.operations, read_checks(story.operations, MODES))
-    assert found.settled_after_s == (0,)
-
-
 @pytest.mark.parametrize(
     ("numbers", "expected"),
     [
-        ((), Spread(0, 0, 0, 0, 0)),
-        ((7,), Spread(7, 7, 7, 7, 7)),
-        (range(1, 101), Spread(1, 50, 95, 99, 100)),
+        ((), Spread(0, 0)),
+        ((7,), Spread(7, 7)),
+        (range(1, 101), Spread(50, 100)),
     ],
 )
 def test_quantiles_are_numbers_that_were_measured(

@@ -66,7 +66,7 @@ def test_a_fault_that_nothing_felt_is_invalid_whatever_its_kind(kind: str, targe
 @pytest.mark.parametrize(
     ("figures", "said"),
     [
-        ({"up": 4.0}, "n1 took 4 of 5 nodes for up"),
+        ({"up": 4.0}, "n1 saw only 4 of 5 nodes"),
         ({"peers_connected": 3.0}, "n1 was connected to 3 of 4 peers"),
     ],
 )
@@ -108,7 +108,7 @@ def test_a_cut_is_felt_in_counters_that_rise_faster_than_in_calm_times() -> None
     told.samples = [
         sample(s.at_s, stand_ins_asked_total=max(0.0, min(s.at_s - 10, 10))) for s in told.samples
     ]
-    assert "50 times a node failed another" in _check(told).said
+    assert "50 failed requests" in _check(told).said
 
 
 def test_a_counter_that_began_anew_did_not_fall() -> None:
@@ -231,7 +231,7 @@ def test_that_a_process_ended_is_a_sign_and_that_it_was_told_to_pause_is_none(
 def test_a_pause_is_felt_by_the_other_nodes_or_by_who_asked_that_one() -> None:
     told = _hit("pause", "n2")
     told.samples[30] = sample(15.0, up=4.0)
-    assert "n1 took 4 of 5 nodes for up" in _check(told).said
+    assert "n1 saw only 4 of 5 nodes" in _check(told).said
     told = _hit("pause", "n2")
     told.read(node="n2", at=(15.0, 16.0), outcome=INFO)
     assert "1 of 1 request failed" in _check(told).said
@@ -248,7 +248,7 @@ def test_what_the_paused_node_thinks_itself_is_no_sign_of_its_pause() -> None:
 def test_a_quick_restart_between_two_looks_is_known_by_the_process() -> None:
     told = _hit("kill", "n2")
     told.samples = [sample(s.at_s, os_pid=1.0 + (s.at_s > 10)) for s in told.samples]
-    assert "n2 started anew" in _check(told).said
+    assert "n2 restarted" in _check(told).said
 
 
 def test_a_wiped_disk_is_known_by_keys_that_differ_or_are_mended() -> None:
@@ -259,7 +259,7 @@ def test_a_wiped_disk_is_known_by_keys_that_differ_or_are_mended() -> None:
     told.samples = [
         sample(s.at_s, exchange_keys_pulled_total=4.0 * (s.at_s > 30)) for s in told.samples
     ]
-    assert "20 keys were mended" in _check(told).said
+    assert "20 keys were repaired" in _check(told).said
 
 
 @pytest.mark.parametrize("off_ms", [-30_000, 200])
