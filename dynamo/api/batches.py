@@ -17,7 +17,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, Overloaded
 
 AT_ONCE_MAX: Final = 64
-"""Keys of one batch that are worked on side by side."""
+"""Keys of one batch that are worked on side by side, or read as one page."""
 
 LOOK: Final = Look()
 
@@ -69,6 +69,12 @@ class Batches:
         for place, (key, _) in enumerate(jobs):
             places.setdefault(key, []).append(place)
         done: list[Done] = [()] * len(jobs)
+        reads = [key for key, lane in places.items() if all(is_read(jobs[at][1]) for at in lane)]
+        for start in range(0, len(reads) - 1, AT_ONCE_MAX):
+            page = await self._read_page(reads[start : start + AT_ONCE_MAX], deadline_s)
+            for key, content in page.items():
+                for place in places.pop(key):
+                    done[place] = _seen(content, len(jobs[place][1]), memory)
         lanes = iter(places.values())  # each worker takes the next one
 
         async def work(*, is_first: bool) -> None:
@@ -84,6 +90,16 @@ class Batches:
             await work(is_first=True)
         return done
 
+    async def _read_page(self, keys: list[Key], until_s: float) -> dict[Key, Content | None]:
+        """What it leaves, the jobs read alone, and each finds its own error."""
+        self._admission.begin()
+        try:
+            return await self._objects.contents(keys, until_s)
+        except DynamoError:
+            return {}
+        finally:
+            self._admission.end()
+
     async def _run(
         self,
         key: Key,
@@ -97,10 +113,7 @@ class Batches:
         try:
             if not is_read(operations):
                 return await self._update(key, Update(tuple(operations)), timeout_s, memory)
-            content = await self._objects.content(key, timeout_s)
-            if memory is not None and content is not None:
-                memory.add(_size_bytes(content))
-            return [Seen(content)] * len(operations)
+            return _seen(await self._objects.content(key, timeout_s), len(operations), memory)
         except DynamoError as error:
             return error.with_traceback(None)  # whose frames hold the value
         finally:
@@ -116,6 +129,15 @@ class Batches:
             except DynamoError as error:
                 raise OutcomeUnknown(f"the update was stored, but {error}") from error
         return results
+
+
+def _seen(content: Content | None, looks: int, memory: AnswerMemory | None) -> Done:
+    try:
+        if memory is not None and content is not None:
+            memory.add(_size_bytes(content))
+    except DynamoError as error:
+        return error.with_traceback(None)
+    return [Seen(content)] * looks
 
 
 def is_read(operations: Sequence[Operation]) -> bool:

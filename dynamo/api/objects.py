@@ -9,7 +9,7 @@ Arguments that all requests have:
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.ids import Key
 from dynamo.core.session_tokens import Session
-from dynamo.core.siblings import Context
+from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge
 from dynamo.node.node import Node
@@ -151,6 +151,17 @@ class Objects:
                 raise DeadlineExceeded(definite=True) from None
         else:
             state = await self._coordinator.get(key, quorum, timeout_s=timeout_s)
+        return self._content_of(key, state)
+
+    async def contents(self, keys: Sequence[Key], until_s: float) -> dict[Key, Content | None]:
+        """`content` for those of up to 64 distinct keys that a page can read together."""
+        bucket = keys[0][:2]
+        keys = [key for key in keys if key[:2] == bucket and not self._large.expects(key)]
+        quorum = self._properties(*bucket).read_quorum()
+        states = await self._coordinator.get_page(keys, quorum, until_s)
+        return {key: self._content_of(key, state) for key, state in states.items()}
+
+    def _content_of(self, key: Key, state: Siblings) -> Content | None:
         values = values_of(state)
         content = content_of(values, self._cluster_ms())
         if values and len(values[0].body) > VALUE_BYTES:

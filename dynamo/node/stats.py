@@ -86,14 +86,14 @@ class RecentCount:
         self._seconds = [-1] * WINDOW_S
         self._counts = [0] * WINDOW_S
 
-    def add(self) -> None:
-        """Count one event."""
+    def add(self, events: int = 1) -> None:
+        """Count events."""
         second = int(self._clock_s())
         slot = second % WINDOW_S
         if self._seconds[slot] != second:
             self._seconds[slot] = second
             self._counts[slot] = 0
-        self._counts[slot] += 1
+        self._counts[slot] += events
 
     def total(self) -> int:
         """Number of events in the last minute."""

@@ -29,7 +29,7 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.expiry import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
-from dynamo.errors import RequestError, StorageError
+from dynamo.errors import StorageError
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import Change, Companion
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
@@ -40,6 +40,9 @@ _TABLE = Table.OBJECTS
 
 _ROOM_BYTES_MIN = 16 * 2**20
 
+_PAGE_BYTES_MAX = 4 * 2**20
+"""Of the stored states that a page holds in memory while it is made."""
+
 Update = Callable[[Siblings, Actor, int], Siblings]
 """The state after a write: of the state before, the actor to mint as, and its floor.
 
@@ -49,6 +52,9 @@ The caller decides what is written and what it supersedes, see `Siblings.write`.
 
 _Pending = tuple[bytes, list[OnCommit]]
 """The newest state of a place (b"": it is being removed), and who waits for its commit."""
+
+_Awaited = dict[int, list[OnCommit]]
+"""Commits, each as the list of those who wait for it; by the list's id."""
 
 
 class ObjectStore(ObjectReader):
@@ -98,7 +104,7 @@ class ObjectStore(ObjectReader):
 
     def after_newest(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""
-        self._commit([Change(self._place(key), key, b"", b"")], on_done)
+        self._commit([Change(self._place(key), key, b"", b"")], on_done, {})
 
     # -- changes ---------------------------------------------------------------------------------
 
@@ -122,17 +128,23 @@ class ObjectStore(ObjectReader):
         A tombstone that was just collected here is not stored again.
 
         Raises:
-            CodecError: a state or key does not decode; nothing was stored.
-            Overloaded: too much waits for the disk; nothing was stored.
-            StorageError: the disk cannot be read; nothing was stored.
+            CodecError: a state or key does not decode; that key and the later ones are not stored.
+            Overloaded: too much waits for the disk; likewise.
+            StorageError: the disk cannot be read; likewise.
         """
         page: dict[bytes, Change] = {}
+        awaited: _Awaited = {}
+        held_bytes = 0
         for key, incoming in states:
+            if held_bytes > _PAGE_BYTES_MAX:
+                self._queue(page.values(), awaited)
+                page, held_bytes = {}, 0
             change = self._change_of(key, page)
             held = change.after
             is_newer = held and supersedes(incoming, held)
             change.after = incoming if is_newer else self._merged(key, held, incoming)
-        self._commit(page.values(), on_done)
+            held_bytes += len(held)
+        self._commit(page.values(), on_done, awaited)
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
         # Decoded even if it is stored as it came: a state or key that does not decode now never
@@ -150,46 +162,38 @@ class ObjectStore(ObjectReader):
         return held if merged is ours else encode_siblings(merged)
 
     def write(self, key: bytes, update: Update, on_done: OnCommit) -> bytes:
-        """Coordinate a write: mint its dot, and store the new state.
+        """`write_page` for one key."""
+        return self.write_page(((key, update),), on_done)[0]
+
+    def write_page(self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit) -> list[bytes]:
+        """Coordinate writes of keys: mint their dots, and store the new states.
 
         Returns:
-            The encoded state to send to the other replicas. `on_done` is called once it is
-            durable here.
+            The encoded states to send to the other replicas. `on_done` is called once all are
+            durable here. If the keys are large, the page ends early and has fewer states.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
-            StorageError: the disk cannot be read.
+            StorageError: the disk cannot be read; nothing was stored, nor if an update raises.
         """
-        change = self._change_of(key, {})
-        self._mint(change, update)
-        self._commit((change,), on_done)
-        return change.after
-
-    def write_page(
-        self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit
-    ) -> list[bytes | RequestError]:
-        """`write` for many keys. A write whose update refuses it has the error as its result."""
         page: dict[bytes, Change] = {}
-        results: list[bytes | RequestError] = []
+        states, held_bytes = [], 0
         for key, update in writes:
             change = self._change_of(key, page)
-            try:
-                self._mint(change, update)
-            except RequestError as refusal:
-                results.append(refusal)
-            else:
-                results.append(change.after)
-        self._commit(page.values(), on_done)
-        return results
-
-    def _mint(self, change: Change, update: Update) -> None:
-        held = change.after
-        if not held and change.place not in self._pending and self._is_missed(change.key):
-            self._lose(change.place)
-        state = decode_siblings(held)
-        # Minted only now: a loss found above has changed the actor.
-        after = encode_siblings(update(state, *self._minter.mint()))
-        change.after = held if after == held else after
+            held = change.after
+            if not held and change.place not in self._pending and self._is_missed(key):
+                self._lose(change.place)
+            state = decode_siblings(held)
+            # Minted only now: a loss found above has changed the actor.
+            after = encode_siblings(update(state, *self._minter.mint()))
+            if after != held:
+                change.after = after
+            states.append(after)
+            held_bytes += len(held)
+            if held_bytes > _PAGE_BYTES_MAX:
+                break
+        self._commit(page.values(), on_done, {})
+        return states
 
     def _is_missed(self, key: bytes) -> bool:
         """Whether a record is gone without a trace, as when the disk damaged its key."""
@@ -219,7 +223,7 @@ class ObjectStore(ObjectReader):
         is_expected = change.before == expected
         if is_expected:
             change.after = b""
-        self._commit((change,), on_done)
+        self._commit((change,), on_done, {})
         return is_expected
 
     def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
@@ -234,12 +238,21 @@ class ObjectStore(ObjectReader):
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def _commit(self, page: Iterable[Change], on_done: OnCommit) -> None:
-        """Queue the changes. `on_done` also waits for earlier commits of keys that stay as is."""
+    def _commit(self, page: Iterable[Change], on_done: OnCommit, awaited: _Awaited) -> None:
+        """Queue a page, and call `on_done` when it and the `awaited` commits have ended."""
+        self._queue(page, awaited)
+        if not awaited:
+            asyncio.get_running_loop().call_soon(on_done, None)
+        elif len(awaited) > 1:
+            on_done = _after_all(len(awaited), on_done)
+        for followers in awaited.values():
+            followers.append(on_done)
+
+    def _queue(self, page: Iterable[Change], awaited: _Awaited) -> None:
+        """Queue the changes as one commit. Await it, and the pending ones of unchanged keys."""
         pending = self._pending
         changes: list[Change] = []
         batch: list[Operation] = []
-        awaited: dict[int, list[OnCommit]] = {}
         for change in page:
             place, after = change.place, change.after
             if after is not change.before:
@@ -259,13 +272,8 @@ class ObjectStore(ObjectReader):
                 queued()
             for change in changes:
                 pending[change.place] = change.after, followers
+                change.before = b""  # frees it
             awaited[id(followers)] = followers
-        if not awaited:
-            asyncio.get_running_loop().call_soon(on_done, None)
-        elif len(awaited) > 1:
-            on_done = _after_all(len(awaited), on_done)
-        for followers in awaited.values():
-            followers.append(on_done)
 
     def _ended(
         self, changes: list[Change], followers: list[OnCommit], error: StorageError | None

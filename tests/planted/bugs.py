@@ -68,10 +68,10 @@ def acknowledges_before_commit() -> Iterator[None]:
         return put
 
     def wrong_write(right: Wrong) -> Wrong:
-        def write(objects: ObjectStore, key: bytes, update: object, on_done: OnCommit) -> bytes:
-            state: bytes = right(objects, key, update, lambda error: None)
+        def write(objects: ObjectStore, writes: object, on_done: OnCommit) -> list[bytes]:
+            states: list[bytes] = right(objects, writes, lambda error: None)
             asyncio.get_running_loop().call_soon(on_done, None)
-            return state
+            return states
 
         return write
 
@@ -85,7 +85,7 @@ def acknowledges_before_commit() -> Iterator[None]:
     with (
         replaced(Replica, "put", wrong_put),
         replaced(BatchAnswers, "put", wrong_put),
-        replaced(ObjectStore, "write", wrong_write),
+        replaced(ObjectStore, "write_page", wrong_write),
         replaced(LmdbEngine, "_write", slow_disk),
     ):
         yield

@@ -78,7 +78,7 @@ def a_refused_write_keeps_its_answers():
 
         return write
 
-    return replaced(Writer, "_write", wrong)
+    return replaced(Writer, "attempt", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

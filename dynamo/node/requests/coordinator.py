@@ -1,12 +1,12 @@
 """Coordinates the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
 
 A read is coordinated by the node that receives it (`reads/reader.py`), a write by a primary of its
-key (`writes/writer.py`). Here writes begin and end, and are counted and timed.
+key (`writes/writer.py`). Requests for many keys go in pages (`reads/read_pages.py`,
+`writes/write_pages.py`); what a page leaves is made alone.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from dynamo.core.codec import decode_clock, decode_value, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live
@@ -19,7 +19,7 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, ObjectTooLarge, QuorumError
+from dynamo.errors import BadRequest, DynamoError, QuorumError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.epochs import Epochs
@@ -34,18 +34,17 @@ from dynamo.node.requests.slow_requests import SLOW_S, Kind, Observers, notable
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.client_update import Applied, ClientUpdate, received_update
 from dynamo.node.requests.updates.updater import Updater
+from dynamo.node.requests.write_counts import WriteCounts
 from dynamo.node.requests.writes.client_write import ClientWrite, received
 from dynamo.node.requests.writes.forwarded import Forwarded
 from dynamo.node.requests.writes.forwarding import Written
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.write_pages import PAGE_KEYS_MAX, WritePages
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stats import Stats
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ForwardPut
-
-_Write = TypeVar("_Write", ClientWrite, ClientUpdate)
-_Result = TypeVar("_Result")
 
 
 class Coordinator:
@@ -53,6 +52,8 @@ class Coordinator:
 
     Attributes:
         get: reads a key; see `Reader.get`.
+        get_many: see `Reader.get_many`.
+        get_page: see `Reader.get_page`.
         on_notable: see `Observers`.
         on_sample: see `Observers`.
     """
@@ -76,16 +77,19 @@ class Coordinator:
         self._view = view
         self._epochs = epochs
         self._stats = stats
-        self._pacer = pacer
         self._clock_s = env.loop.time
         self._stopwatch_s = env.stopwatch_s
         self._wall_ms = wall_ms
         self._observers = observers = Observers(env.loop.time)
         self.on_notable, self.on_sample = observers.on_notable, observers.on_sample
-        self.get = Reader(env, view, replica, searching, epochs, stats, pacer, observers).get
+        reader = Reader(env, view, replica, searching, epochs, stats, pacer, observers)
+        self.get, self.get_many, self.get_page = reader.get, reader.get_many, reader.get_page
+        self._counts = WriteCounts(stats, pacer, observers, env.stopwatch_s)
+        self._counted = self._counts.counted
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
+        self._pages = WritePages(env, self._writer, versions, replica)
         self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
 
     async def put(
@@ -130,23 +134,6 @@ class Coordinator:
         write = partial(write_in_session, self._writer, self._view, session)
         return await self._counted(key, kind, put, write)
 
-    async def get_many(
-        self, keys: Sequence[Key], quorum: ReadQuorum, *, timeout_s: float, bytes_max: int
-    ) -> list[Siblings | DynamoError]:
-        """`get` for distinct keys. Those whose values exceed `bytes_max` together are refused."""
-        until_s = self._clock_s() + timeout_s
-
-        async def get(key: Key) -> Siblings:
-            nonlocal bytes_max
-            if bytes_max >= 0:
-                state = await self.get(key, quorum, timeout_s=until_s - self._clock_s())
-                bytes_max -= sum(len(value) for _, value in state.dots())
-                if bytes_max >= 0:
-                    return state
-            raise ObjectTooLarge("the values are too large for one answer; ask for fewer keys")
-
-        return await each(keys, get, 8)
-
     async def put_many(
         self,
         writes: Sequence[tuple[Key, Value, Context | None]],
@@ -156,12 +143,37 @@ class Coordinator:
         timeout_s: float,
     ) -> list[DynamoError | None]:
         """`put` for distinct keys. Returns the error of each write."""
-        until_s = self._clock_s() + timeout_s
+        until_s, errors = self._clock_s() + timeout_s, []
+        for start in range(0, len(writes), PAGE_KEYS_MAX):
+            page = writes[start : start + PAGE_KEYS_MAX]
+            errors += await self._put_page(page, quorum, conflicts, until_s)
+        return errors
 
-        async def put(write: tuple[Key, Value, Context | None]) -> None:
-            await self.put(*write, quorum, conflicts, timeout_s=until_s - self._clock_s())
-
-        return await each(writes, put)
+    async def _put_page(
+        self,
+        writes: Sequence[tuple[Key, Value, Context | None]],
+        quorum: WriteQuorum,
+        conflicts: Conflicts,
+        until_s: float,
+    ) -> list[DynamoError | None]:
+        began_s = self._stopwatch_s()
+        errors: dict[Key, DynamoError] = {}
+        puts: dict[Key, ClientWrite] = {}
+        for key, value, context in writes:
+            try:
+                puts[key] = ClientWrite(
+                    encode_key(key), encode_value(value), context or {}, conflicts, quorum, until_s
+                )
+            except BadRequest as error:
+                errors[key] = error
+        left = dict(zip(puts, await self._pages.write([*puts.values()], until_s), strict=True))
+        self._counts.page([key for key, finish in left.items() if not finish], began_s)
+        if unmet := [(key, finish) for key, finish in left.items() if finish]:
+            ends = await each(unmet, lambda one: self._counted(one[0], "put", puts[one[0]], one[1]))
+            for (key, _), end in zip(unmet, ends, strict=True):
+                if isinstance(end, DynamoError):
+                    errors[key] = end
+        return [errors.get(key) for key, _, _ in writes]
 
     async def delete_many(
         self,
@@ -209,33 +221,6 @@ class Coordinator:
             primaries = sure_primaries(self._view, request.key, write) if applied.acks else 0
             session.wrote(request.key, decode_clock(applied.clock), primaries)
         return applied
-
-    async def _counted(
-        self, key: Key, kind: Kind, put: _Write, write: Callable[[_Write], Awaitable[_Result]]
-    ) -> _Result:
-        began_s, stats, observers = self._stopwatch_s(), self._stats, self._observers
-        stats.counters.node_puts += 1
-        stats.puts.add()
-        observers.until_sample -= 1
-        if not observers.until_sample:
-            observers.sample(key, kind)
-        stats.puts_at_work += 1
-        failure = None
-        try:
-            return await write(put)
-        except DynamoError as error:
-            stats.counters.writes_unmet += 1
-            failure = error
-            raise
-        finally:
-            stats.puts_at_work -= 1
-            took_s = self._stopwatch_s() - began_s
-            if put.trace is None:  # otherwise the time includes the wait for the receipt
-                stats.put_latency.add(took_s)
-                self._pacer.observe(took_s)
-            if (failure or took_s >= SLOW_S) and observers.allows(failure):
-                observers.report(notable(key, kind, took_s, failure, put.account))
-            del failure  # its traceback holds this frame, and with it the value
 
     async def delete(
         self,

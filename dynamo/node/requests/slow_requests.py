@@ -1,7 +1,7 @@
 """What a coordinator tells observers: requests that failed or were slow, and a sample of all."""
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import cycle
 from typing import Literal, NamedTuple
@@ -70,6 +70,13 @@ class Observers:
         """Tell of a request that `allows` has let through."""
         for noted in self.on_notable:
             noted(request)
+
+    def sample_page(self, keys: Sequence[Key], kind: Kind) -> None:
+        """Count down for each of these requests."""
+        at = 0
+        while (at := at + self.until_sample) <= len(keys):
+            self.sample(keys[at - 1], kind)
+        self.until_sample = at - len(keys)
 
     def sample(self, key: Key, kind: Kind) -> None:
         """Tell of a request as one of the sample."""

@@ -141,6 +141,10 @@ class HeldReads:
         self.waiting = self.waiting_max = self.cancelled = 0
         self._get = node.coordinator.get
         node.coordinator.get = self._held
+        node.coordinator.get_page = self._left_to_get
+
+    async def _left_to_get(self, *_):
+        return {}
 
     async def _held(self, *what, **how):
         self.waiting += 1

@@ -114,6 +114,18 @@ async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them
         assert held.waiting_max == batches.AT_ONCE_MAX
 
 
+async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_their_keys():
+    async with door() as at:
+        await at.talk.ask("MSET", "a", 1, "b", 2, "c", 3)
+        reads_alone, get = [], at.node.coordinator.get
+        at.node.coordinator.get = lambda key, *a, **k: (
+            reads_alone.append(key.key) or get(key, *a, **k)
+        )
+        replies = await at.talk.pipeline(("MGET", "a", "b", "c", "d"), ("INCR", "c"), ("GET", "c"))
+        assert replies == [[b"1", b"2", b"3", None], 4, b"4"]
+        assert set(reads_alone) == {b"c"}
+
+
 async def test_an_overloaded_node_refuses_commands_with_keys():
     async with door(requests_in_flight_max=1) as at:
         at.api.admission.begin()

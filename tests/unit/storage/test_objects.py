@@ -297,3 +297,38 @@ async def test_a_partition_with_any_record_is_not_empty_whether_it_can_be_read_o
     assert opened.store.not_empty([6, 7, 8]) == [7]
     await opened.merge(K, state(A, bytes(PAGE_BYTES_MAX)))
     assert opened.store.not_empty([6, 7, 8]) == [7, 8], "too much was read to look any further"
+
+
+# -- pages ---------------------------------------------------------------------------------------
+
+
+async def test_a_page_is_one_commit_in_which_a_key_may_come_twice():
+    opened, told, other = Opened(), Told(), key(b"other")
+    states = [(K, state(A, b"1")), (other, state(A, b"2")), (K, state(B, b"3"))]
+    opened.store.merge_page(states, told)
+    assert await told.error() is None
+    assert texts(opened.store.get(K)) == [value(b"1"), value(b"3")]
+    assert texts(opened.store.get(other)) == [value(b"2")]
+    assert opened.engine.commit_counts.batches == 1
+
+
+async def test_a_page_fails_with_the_pending_commit_of_a_key_that_it_does_not_change():
+    opened, told = Opened(), Told()
+    opened.engine.fail_next_commit(Fault.FULL)
+    opened.store.merge(K, state(A, b"1"), Told())
+    opened.store.merge_page([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], told)
+    assert isinstance(await told.error(), CommitFailed)
+
+
+async def test_a_page_holds_only_a_few_large_states_at_a_time():
+    opened, names = Opened(queued_bytes_max=2**25), [key(b"%d" % at) for at in range(4)]
+    for name in names:
+        await opened.write(name, blind(bytes(3 * 2**20)))
+    told = Told()
+    assert len(opened.store.write_page([(name, blind(b"x")) for name in names], told)) == 2
+    assert await told.error() is None
+    told, batches = Told(), opened.engine.commit_counts.batches
+    opened.store.merge_page([(name, state(B, b"y")) for name in names], told)
+    assert await told.error() is None
+    assert all(value(b"y") in texts(opened.store.get(name)) for name in names)
+    assert opened.engine.commit_counts.batches == batches + 2

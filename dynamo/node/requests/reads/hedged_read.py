@@ -45,11 +45,7 @@ class Hedging:
 
         They have to with stand-ins, and if the own copy does not count.
         """
-        needed, epoch = max(quorum.needed, quorum.pr), route.epoch
-        if route.preference.sets:
-            choice = self._choose_in_both_sets(route, needed, quorum.n)
-        else:
-            choice = self._latencies.choose(route.slots, needed)
+        choice, epoch = self.choose(route, quorum), route.epoch
         if choice is None:
             return None
         read = HedgedRead(self, key, route, quorum, choice)
@@ -64,8 +60,12 @@ class Hedging:
             self._batches.ask(node, key, True, epoch, read)
         return read
 
-    def _choose_in_both_sets(self, route: Route, needed: int, n: int) -> Choice | None:
-        """The nodes that keep a moving partition count twice, so few of them meet both quorums."""
+    def choose(self, route: Route, quorum: ReadQuorum) -> Choice | None:
+        """The fewest and quickest primaries that meet a quorum; None if all have to be asked."""
+        needed, n = max(quorum.needed, quorum.pr), quorum.n
+        if not route.preference.sets:
+            return self._latencies.choose(route.slots, needed)
+        # The nodes that keep a moving partition count twice, so few of them meet both quorums.
         if self.env.me in route.preference.newcomers:
             return None
         old, new = route.preference.sets

@@ -12,7 +12,8 @@ policy and everything that this node holds of the key: its own copy and its hint
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from dynamo.core.codec import encode_siblings
 from dynamo.core.conflicts import apply_policy, state_after_write
@@ -90,39 +91,52 @@ class VersionGenerator:
             NotReady: it is a touch, and the own copy is behind.
             Overloaded: too many writes wait for the disk.
         """
+        return self.change_own_copy(put.key, partial(self.state_after, put), on_stored)
 
-        def update(state: Siblings, actor: Actor, floor: int) -> Siblings:
-            value, context = put.value, put.context
-            if is_touch(value):
-                now_ms = self._cluster_ms()
-                return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
-            if put.conflicts is Conflicts.SIBLINGS:  # expired ones would pile up
-                context = join_contexts(context, expired_dots(state, self._cluster_ms))
-            elif self._is_hinted(put.key):
-                # A hint may have more than the own copy: that was damaged, or this node stood in.
-                value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
-            after = state_after_write(state, actor, floor, value, context, put.conflicts)
-            self._check_size(put, state, after)
-            return after
-
-        return self.change_own_copy(put.key, update, on_stored)
+    def state_after(self, put: ClientWrite, state: Siblings, actor: Actor, floor: int) -> Siblings:
+        """The `Update` of the own copy by a write. Raises as `from_own_copy`."""
+        value, context = put.value, put.context
+        if is_touch(value):
+            now_ms = self._cluster_ms()
+            return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
+        if put.conflicts is Conflicts.SIBLINGS:  # expired ones would pile up
+            context = join_contexts(context, expired_dots(state, self._cluster_ms))
+        elif self._is_hinted(put.key):
+            # A hint may have more than the own copy: that was damaged, or this node stood in.
+            value, context = apply_policy(self._known(put.key), value, context, put.conflicts)
+        after = state_after_write(state, actor, floor, value, context, put.conflicts)
+        self._check_size(put, state, after)
+        return after
 
     def change_own_copy(self, key: bytes, update: Update, on_stored: OnCommit) -> bytes | None:
         """As `from_own_copy`, for any change of the state of an encoded key."""
+        states = self.change_own_copies(((key, update),), on_stored)
+        return states[0] if states else None
+
+    def change_own_copies(
+        self, writes: Sequence[tuple[bytes, Update]], on_stored: OnCommit
+    ) -> list[bytes] | None:
+        """As `change_own_copy`, for a page of keys. If it raises, none of them has changed."""
         if self._clock_s() < self._paused_until_s:
             return None
 
         def stored(error: StorageError | None) -> None:
-            self._update_pause(failed=error is not None)
+            if error is None:
+                self._pause_s = PAUSE_S_MIN
+            else:
+                self._paused_until_s = self._clock_s() + self._pause_s
+                self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
             on_stored(error)
 
         try:
-            encoded = self._objects.write(key, update, stored)
+            states = self._objects.write_page(writes, stored)
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
             return None
-        self._detached.forget(key)
-        return encoded
+        if self._detached:
+            for key, _ in writes:
+                self._detached.forget(key)
+        return states
 
     def detached(self, put: ClientWrite, check: Callable[[bytes], None]) -> bytes:
         """Make a detached write. Returns its encoded state, including earlier detached writes.
@@ -198,18 +212,11 @@ class VersionGenerator:
         """A node that could not be reached returned."""
         self._detached.forget_all()
 
-    def _update_pause(self, *, failed: bool) -> None:
-        if failed:
-            self._paused_until_s = self._clock_s() + self._pause_s
-            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
-        else:
-            self._pause_s = PAUSE_S_MIN
-
     def _check_size(self, put: ClientWrite, state: Siblings, after: Siblings) -> None:
         siblings = len(after)
         size = len(put.value)
         if siblings > 1:
-            size = _size(after)
+            size = after.size_bytes
             self._check_siblings(state, siblings, size)
         if size >= OBJECT_BYTES_LARGE or siblings >= SIBLINGS_MANY > len(state):
             key = decode_key(put.key)
@@ -230,12 +237,8 @@ class VersionGenerator:
                 f"the key has {len(state)} siblings, the most is {self._siblings_max};"
                 " read it and write with its context"
             )
-        if size > self._siblings_bytes_max and size > _size(state):
+        if size > self._siblings_bytes_max and size > state.size_bytes:
             raise BadRequest(
                 f"the key's siblings would have {size} bytes, the most is"
                 f" {self._siblings_bytes_max}; read it and write with its context"
             )
-
-
-def _size(state: Siblings) -> int:
-    return sum(len(value) for _, value in state.dots())

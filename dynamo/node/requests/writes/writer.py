@@ -63,7 +63,7 @@ class Writer:
         self._contexts = contexts
         self._epochs = epochs
         self._clock_s = env.loop.time
-        self._state_bytes_max = state_bytes_max
+        self.state_bytes_max = state_bytes_max
         self._forwarding = Forwarding(
             env.me, epochs, read_back, env.counters, env.loop.time, env.stopwatch_s
         )
@@ -73,10 +73,10 @@ class Writer:
 
         The result must be awaited at once. For errors see `Coordinator.put`.
         """
-        if len(put.value) > self._state_bytes_max and self._view.peers():
+        if len(put.value) > self.state_bytes_max and self._view.peers():
             raise BadRequest(
                 f"the object has {len(put.value)} bytes, the most that can be sent between nodes is"
-                f" {self._state_bytes_max}"
+                f" {self.state_bytes_max}"
             )
         route = self.route_of(put)
         if route.is_coordinator(self._view.me):
@@ -117,7 +117,7 @@ class Writer:
         """
         done, receipt = await self.with_receipt(put, self._coordinate(put, self.route_of(put)))
         state = encode_siblings(done.state) if done.state else b""
-        return PutDone(done.acks, state if len(state) <= self._state_bytes_max else b"", receipt)
+        return PutDone(done.acks, state if len(state) <= self.state_bytes_max else b"", receipt)
 
     async def with_receipt(self, put: AnyWrite[Done_co], work: Awaitable[_T]) -> tuple[_T, str]:
         """The result of a forwarded write, and its receipt if it has a trace; errors get it too."""
@@ -190,15 +190,15 @@ class Writer:
         )
         return Written(acks, readable(state, env.me, acks) if put.return_state else None)
 
-    async def replicate(
+    def replicate(
         self,
         put: AnyWrite[Done_co],
         route: Route,
         sends_until_s: float,
         from_own_copy: Callable[[OnCommit], bytes | None],
         detached: Callable[[Callable[[bytes], None]], bytes],
-    ) -> tuple[int, bytes]:
-        """Give a write its dot, send it, and wait for its quorum.
+    ) -> Awaitable[tuple[int, bytes]]:
+        """Give a write its dot, and send it. The result waits for its quorum; await it at once.
 
         Args:
             put: the write.
@@ -210,17 +210,24 @@ class Writer:
         Returns:
             The number of nodes that have stored it, and the encoded state.
         """
-        env, me = self._env, self._view.me
-        write = first = self._write(put, route, sends_until_s)
+        me, write = self._view.me, self.attempt(put, route, sends_until_s)
 
         def stored(error: DynamoError | None) -> None:
-            first.on_reply(me, self._replica.outcome(error))
+            write.on_reply(me, self._replica.outcome(error))
 
         own = from_own_copy(stored) if route.is_coordinator(me) else None
         state = detached(write.check) if own is None else own
+        if state:
+            write.start(state, stored_by=None if own is None else me)
+        return self.until_met(put, route, sends_until_s, write, state)
+
+    async def until_met(
+        self, put: AnyWrite[Done_co], route: Route, sends_until_s: float, write: Write, state: bytes
+    ) -> tuple[int, bytes]:
+        """Wait for the quorum of a write that has started; as the result of `replicate`."""
         if not state:  # an update has left a missing key missing
             return 0, state
-        write.start(state, stored_by=None if own is None else me)
+        env = self._env
         is_first = True
         try:
             while True:
@@ -235,7 +242,7 @@ class Writer:
                 # The replicas have changed. The new ones get the same state, with the same dot.
                 await catch_up(self._epochs, route, min(put.deadline_s, sends_until_s))
                 route = self.route_of(put)
-                write = self._write(put, route, sends_until_s)
+                write = self.attempt(put, route, sends_until_s)
                 write.start(state, stored_by=None)
         except DynamoError as error:
             is_nowhere = is_first and error.definite
@@ -245,8 +252,8 @@ class Writer:
             put.trace.write_is_met()
         return write.acks, state
 
-    def _write(self, put: AnyWrite[Done_co], route: Route, sends_until_s: float) -> Write:
-        """A write with one placement.
+    def attempt(self, put: AnyWrite[Done_co], route: Route, sends_until_s: float) -> Write:
+        """A write with one placement, not started yet.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.

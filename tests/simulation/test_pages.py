@@ -1,0 +1,135 @@
+"""Requests for many keys keep the promises of single ones."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.ids import encode_key
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
+from tests.simulation.support.asking import key_of, put, seen_in
+from tests.simulation.support.copies import hints, holders, primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(70)]
+W2, W3, R2 = WriteQuorum(n=3, w=2), WriteQuorum(n=3, w=3), ReadQuorum(n=3, r=2)
+
+
+def cluster(nodes, **settings):
+    settings = replace(Options().settings, anti_entropy=False, **settings)
+    return Options(nodes=nodes, settings=settings)
+
+
+async def put_many(world, keys, quorum, text=None, timeout_s=10.0):
+    writes = [(key, Value(body=text or key.key), None) for key in keys]
+    return await world.call(
+        "n1",
+        lambda node: node.coordinator.put_many(
+            writes, quorum, Conflicts.SIBLINGS, timeout_s=timeout_s
+        ),
+    )
+
+
+async def get_many(world, keys, quorum=R2, bytes_max=2**20):
+    found = await world.call(
+        "n1",
+        lambda node: node.coordinator.get_many(keys, quorum, timeout_s=10, bytes_max=bytes_max),
+    )
+    return [one if isinstance(one, Exception) else seen_in(one).values for one in found]
+
+
+def names(keys):
+    return [{key.key.decode()} for key in keys]
+
+
+def test_a_page_is_one_commit_at_its_coordinator_and_counts_each_key():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        engine = world.machines["n1"].engine
+        batches = engine.commit_counts.batches
+        assert await put_many(world, KEYS, W3) == [None] * len(KEYS)
+        assert engine.commit_counts.batches == batches + 1
+        assert await get_many(world, [*KEYS, key_of("never")]) == [*names(KEYS), set()]
+        counted = world.counted()
+        assert (counted["node_puts"], counted["node_gets"]) == (len(KEYS), len(KEYS) + 1)
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_a_replica_that_dies_under_a_page_is_replaced_for_each_key():
+    async def scenario(world):
+        await world.start_all()
+        theirs = [key for key in KEYS if {"n1", "n2"} <= {*primaries(world.node("n1"), key)}]
+        world.crash("n2", silent=True)
+        assert await put_many(world, theirs, W3) == [None] * len(theirs)
+        assert all([target for _, target in hints(world, key)] == ["n2"] for key in theirs)
+        assert await get_many(world, theirs) == names(theirs)
+
+    in_world(1, cluster(5), scenario)
+
+
+def test_keys_of_other_primaries_are_forwarded_and_read():
+    async def scenario(world):
+        await world.start_all()
+        assert await put_many(world, KEYS, W3) == [None] * len(KEYS)
+        assert all(holders(world, key) == {*primaries(world.node("n1"), key)} for key in KEYS)
+        assert await get_many(world, KEYS) == names(KEYS)
+
+    in_world(1, cluster(5), scenario)
+
+
+@pytest.mark.parametrize(("timeout_s", "error"), [(0.5, DeadlineExceeded), (30, QuorumError)])
+def test_no_key_of_a_page_is_acknowledged_without_its_quorum(timeout_s, error):
+    async def scenario(world):
+        await world.start_all()
+        world.freeze("n2")
+        errors = await put_many(world, KEYS, W3, timeout_s=timeout_s)
+        assert {(type(one), one.definite) for one in errors} == {(error, False)}
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_a_write_that_is_refused_takes_no_other_with_it():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEYS[1], "old", W3)
+        errors = await put_many(world, [*KEYS[:3], key_of("")], W3)
+        assert [one and type(one) for one in errors] == [None, BadRequest, None, BadRequest]
+        found = await get_many(world, [*KEYS[:3], key_of("")])
+        assert found[:3] == [{"k0"}, {"old"}, {"k2"}]
+        assert isinstance(found[3], BadRequest)
+
+    in_world(1, cluster(3, siblings_max=1), scenario)
+
+
+@pytest.mark.parametrize("behind", ["n1", "n2", "n3"])
+def test_a_page_reads_what_one_replica_has_missed_and_repairs_it(behind):
+    async def scenario(world):
+        await world.start_all()
+        await put_many(world, KEYS, W3)
+        objects = world.node(behind).stores.objects
+        for key in map(encode_key, KEYS[::2]):
+            objects.forget(key, objects.get(key), lambda error: None)
+        await asyncio.sleep(0.1)
+        assert await get_many(world, KEYS) == names(KEYS)
+        await asyncio.sleep(1)
+        assert all(behind in holders(world, key) for key in KEYS)
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_values_beyond_the_limit_of_an_answer_are_refused_one_by_one():
+    async def scenario(world):
+        await world.start_all()
+        await put_many(world, KEYS, W3, b"x" * 1000)
+        found = await get_many(world, KEYS, bytes_max=5500)
+        assert found[:5] == [{"x" * 1000}] * 5
+        assert {type(one) for one in found[5:]} == {ObjectTooLarge}
+
+    in_world(1, cluster(3), scenario)
