@@ -8,11 +8,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from dynamo.client.bulk.writes import Put
     from dynamo.client.client import Client
     from dynamo.client.codecs import JSON, TEXT, Codec
     from dynamo.client.datatypes.keys import Fetched
     from dynamo.client.datatypes.operations import Increment, Members
-    from dynamo.client.errors import Conflict, Denied, RateLimited
+    from dynamo.client.errors import BulkError, Conflict, Denied, RateLimited
     from dynamo.client.mistakes import UsageWarning
     from dynamo.client.sessions import Session
     from dynamo.client.sync_client import SyncClient
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = [
     "JSON",
     "TEXT",
+    "BulkError",
     "Client",
     "Codec",
     "Conflict",
@@ -33,6 +35,7 @@ __all__ = [
     "Found",
     "Increment",
     "Members",
+    "Put",
     "QuorumError",
     "RateLimited",
     "Session",
@@ -42,6 +45,7 @@ __all__ = [
 ]
 
 _DEFINED_IN = {
+    "BulkError": "dynamo.client.errors",
     "Client": "dynamo.client.client",
     "Codec": "dynamo.client.codecs",
     "Conflict": "dynamo.client.errors",
@@ -53,6 +57,7 @@ _DEFINED_IN = {
     "Increment": "dynamo.client.datatypes.operations",
     "JSON": "dynamo.client.codecs",
     "Members": "dynamo.client.datatypes.operations",
+    "Put": "dynamo.client.bulk.writes",
     "QuorumError": "dynamo.errors",
     "RateLimited": "dynamo.client.errors",
     "Session": "dynamo.client.sessions",

@@ -79,16 +79,16 @@ class Admission:
         """Whether all requests are refused."""
         return self.in_flight >= self.in_flight_max
 
-    def begin(self) -> None:
-        """Count a request that was admitted."""
-        self.in_flight += 1
+    def begin(self, requests: int = 1) -> None:
+        """Count requests that were admitted."""
+        self.in_flight += requests
         if self.in_flight > self._peak:
             self._peak = self.in_flight
 
-    def end(self) -> None:
-        """Count the end of an admitted request, whether it succeeded or not."""
-        self.in_flight -= 1
-        self._done += 1
+    def end(self, requests: int = 1) -> None:
+        """Count the end of admitted requests, whether they succeeded or not."""
+        self.in_flight -= requests
+        self._done += requests
 
     def beat(self, elapsed_s: float) -> None:
         """Set the limit anew; `elapsed_s` since the last beat, where `BEAT_S` was asked for."""

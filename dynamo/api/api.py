@@ -13,6 +13,7 @@ from dynamo.api.admission import BEAT_S, Admission
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.batches import Batches
 from dynamo.api.buckets import Buckets
+from dynamo.api.bulk import Bulk
 from dynamo.api.cluster import Cluster
 from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
@@ -35,6 +36,7 @@ class Api:
         objects: reads and writes.
         datatypes: reads and updates of counters, sets, maps and the like.
         batches: many of those at once.
+        bulk: reads and writes of many objects of one bucket.
         databases: the numbered databases of Redis clients.
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
@@ -89,6 +91,7 @@ class Api:
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
         self.batches = Batches(self.objects, self.datatypes, self.admission)
+        self.bulk = Bulk(node, self.buckets, self.admission)
         self.databases = Databases(node, self.batches, self.answer_memory)
         self._beat: asyncio.TimerHandle | None = None
 

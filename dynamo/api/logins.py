@@ -144,6 +144,22 @@ class Logins:
             self._refuse(error, credentials, origin, is_enforced)
         return None
 
+    def check_rate(
+        self, credentials: Credentials | None, keys: int
+    ) -> tuple[int, TooManyRequests | None]:
+        """Count each key of a request as a request; `check` has counted the first.
+
+        Returns how many of them are within the user's rate limit, and the refusal of the others.
+        """
+        user = self._recognised(credentials) if credentials and self._is_on else None
+        if user is None or not user.info.requests_per_s:
+            return keys, None
+        for allowed in range(1, keys):
+            if refusal := self._take(user):
+                self._refused[TooManyRequests] += keys - allowed
+                return (allowed, refusal) if self.is_required else (keys, None)
+        return keys, None
+
     def may(self, credentials: Credentials | None, permission: Permission) -> bool:
         """Whether a caller whose login was checked has a permission on anything."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
@@ -183,15 +199,22 @@ class Logins:
                 raise
 
     def _authorize(self, user: User, needs: Sequence[Permission], scope: Scope) -> None:
-        name, limit = user.info.name, user.info.requests_per_s
+        name = user.info.name
         for permission in needs:
             if not user.may(permission, scope):
                 raise PermissionDenied(
                     f"Permission denied: User '{name}' does not have '{permission}' on"
                     f" {scope_in_words(scope)}"
                 )
-        if limit and (wait_s := self._requests.take(name, limit, self._clock_s())):
-            raise TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
+        if user.info.requests_per_s and (refusal := self._take(user)):
+            raise refusal
+
+    def _take(self, user: User) -> TooManyRequests | None:
+        """Count a request of a user who has a rate limit."""
+        name, limit = user.info.name, user.info.requests_per_s
+        if wait_s := self._requests.take(name, limit, self._clock_s()):
+            return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
+        return None
 
     def _refuse(
         self, error: AccessRefused, credentials: Credentials | None, origin: Origin, enforce: bool

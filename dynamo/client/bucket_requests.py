@@ -30,12 +30,14 @@ class Shared:
 
     Attributes:
         timeout_s: the default limit of a request.
+        endpoints: how many it was given.
         checked: the buckets whose resolver was held against their properties.
     """
 
     connections: Connections
     timeout_s: float
     loads: Loads
+    endpoints: int = 1
     checked: set[Bucket] = field(default_factory=set)
 
     async def exchange(self, request: Request, timeout_s: float | None = None) -> Answer:

@@ -2,7 +2,7 @@
 
 import inspect
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Generic, Unpack
 
 from dynamo.client.answers import (
@@ -17,6 +17,8 @@ from dynamo.client.answers import (
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
+from dynamo.client.bulk.reads import get_many
+from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import Codec, T, decoded, encoded
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import BadAnswer
@@ -127,6 +129,46 @@ class BucketClient(Generic[T]):
         headers = {} if context is None else {VCLOCK: str(context)}
         request = Request(method="DELETE", path=key_path(place), headers=headers)
         return was_there(await self._requests.ask(place, request, options, DeleteOptions))
+
+    async def get_many(
+        self, keys: Iterable[Name], **options: Unpack[ReadOptions]
+    ) -> list[Found[T]]:
+        """`get` for any number of keys, up to 1,000 a request. Returns the results in order.
+
+        `timeout_s` holds for each request. There are no sessions, request ids or receipts.
+
+        Raises:
+            BulkError: some keys failed; it has the results of the others.
+        """
+        return await get_many(self._requests, keys, options, self._codec, self._resolve, self.get)
+
+    async def put_many(
+        self,
+        values: Mapping[str, T | Value | bytes]
+        | Mapping[bytes, T | Value | bytes]
+        | Iterable[tuple[Name, T | Value | bytes] | Put],
+        **options: Unpack[PutOptions],
+    ) -> None:
+        """`put` for a dict, or for pairs of key and value; a `Put` can add a context and a TTL.
+
+        Each write succeeds or fails by itself. Those of one key are made in order.
+
+        Raises:
+            BulkError: some failed; it tells which, and whether they may have had an effect.
+        """
+        await put_many(self._requests, values, options, self._codec, self.put)
+
+    async def delete_many(
+        self,
+        keys: Iterable[Name | tuple[Name, Context | None]],
+        **options: Unpack[DeleteOptions],
+    ) -> list[bool]:
+        """`delete` for keys, or for pairs of key and context. Returns the results in order.
+
+        Raises:
+            BulkError: some failed; it has the results of the others.
+        """
+        return await delete_many(self._requests, keys, options)
 
     async def touch(self, key: Name, **options: Unpack[UpdateOptions]) -> bool:
         """Let the value expire `ttl_s` from now; with 0, never. It undoes no delete or write.

@@ -94,7 +94,9 @@ class Client:
             credentials.require_safe(url)
         connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
-        self._shared = Shared(connections, checked_timeout_s(timeout_s), Loads(connections))
+        self._shared = Shared(
+            connections, checked_timeout_s(timeout_s), Loads(connections), len(known.urls)
+        )
         self.users = Users(self._shared)
 
     async def __aenter__(self) -> Self:

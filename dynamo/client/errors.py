@@ -3,6 +3,7 @@
     DynamoError
     |-- ClientError
     |   |-- Conflict          unresolved siblings: see `.siblings` (definite)
+    |   |-- BulkError         some of many keys failed: see `.results` and `.errors`
     |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
     |   |-- Unsupported       a node of an older release lacks expiry, sessions or data types
     |   |-- Unreachable       no connection, so nothing was sent (definite)
@@ -25,7 +26,7 @@ If several endpoints failed, the most informative error is raised, and the other
 (`__notes__`).
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 
@@ -51,6 +52,26 @@ class Conflict(ClientError):
             f"{len(siblings)} concurrent values: look at `siblings`, or give the bucket a resolver"
         )
         self.siblings = siblings
+
+
+class BulkError(ClientError):
+    """At least one key of `get_many`, `put_many` or `delete_many` failed.
+
+    It is definite only if no key was written, or may have been.
+
+    Attributes:
+        results: for each key in order, its result or its error.
+        errors: those errors, by their place in `results`.
+    """
+
+    def __init__(self, results: list[Any], *, is_read: bool) -> None:
+        self.results = results
+        self.errors = {at: one for at, one in enumerate(results) if isinstance(one, DynamoError)}
+        at, first = next(iter(self.errors.items()))
+        super().__init__(f"{len(self.errors)} of {len(results)} keys failed; key {at}: {first}")
+        self.definite = is_read or all(
+            isinstance(one, DynamoError) and one.definite for one in results
+        )
 
 
 class Undecodable(ClientError):

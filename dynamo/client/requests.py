@@ -13,6 +13,7 @@ class Request:
     """One request.
 
     Attributes:
+        is_query: a POST that only reads.
         is_idempotent: a write that may be done twice.
         encoded_key: the key of the object that it is for; None for other requests.
     """
@@ -22,13 +23,14 @@ class Request:
     options: Sequence[Option] = ()
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = field(default=None, repr=False)  # it may have a password
+    is_query: bool = False
     is_idempotent: bool = False
     encoded_key: bytes | None = None
 
     @property
     def is_read(self) -> bool:
         """Whether the request changes nothing."""
-        return self.method == "GET"
+        return self.method == "GET" or self.is_query
 
     @property
     def may_be_repeated(self) -> bool:

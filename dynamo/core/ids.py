@@ -99,6 +99,13 @@ def prefixes_of(encoded_key: bytes) -> tuple[bytes, bytes]:
     return encoded_key[:bucket_end], encoded_key[:type_end]
 
 
+def check_key(name: bytes) -> bytes:
+    """The name of a key. Raises `BadRequest` if it is empty or too long."""
+    if not 0 < len(name) <= KEY_BYTES_MAX:
+        raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
+    return name
+
+
 def encode_key(key: Key) -> bytes:
     """A key as bytes: length of type (1 byte), type, length of bucket (2), bucket, key.
 
@@ -107,7 +114,7 @@ def encode_key(key: Key) -> bytes:
     """
     bucket_type, bucket, name = key
     if not 0 < len(name) <= KEY_BYTES_MAX:
-        raise BadRequest(f"a key has 1 to {KEY_BYTES_MAX} bytes, got {len(name)}")
+        check_key(name)  # raises; a call for every key would show in a profile
     return _prefix(bucket_type, bucket) + name
 
 

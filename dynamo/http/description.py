@@ -9,6 +9,7 @@ from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.openapi.parts import Json
 from dynamo.http.openapi.schemas import (
+    bulk,
     datatypes,
     lists,
     objects,
@@ -37,6 +38,7 @@ Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were 
 _SCHEMAS: Final[Mapping[str, Json]] = {
     **texts.SCHEMAS,
     **objects.SCHEMAS,
+    **bulk.SCHEMAS,
     **datatypes.SCHEMAS,
     **lists.SCHEMAS,
     **properties.SCHEMAS,

@@ -92,7 +92,7 @@ class Transport:
     async def _whole(self, request: Request, attempt: Attempt) -> Answer:
         with _translate_errors(request, attempt.url):
             async with asyncio.timeout(attempt.answer_s):
-                return await _read(await self._open(request, attempt))
+                return await _read(await self._open(request, attempt), read=request.is_read)
 
     async def _routed(self, request: Request, attempt: Attempt) -> Answer:
         try:
@@ -123,7 +123,7 @@ class Transport:
                 async with asyncio.timeout(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
-                        expect(await _read(response), 200, read=True)
+                        expect(await _read(response, read=True), 200, read=True)
                     return response
 
         response = await self._failover.first(request, deadline_s, opened)
@@ -214,13 +214,12 @@ def _translate_errors(request: Request, url: str) -> Iterator[None]:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 
 
-async def _read(response: aiohttp.ClientResponse) -> Answer:
+async def _read(response: aiohttp.ClientResponse, *, read: bool) -> Answer:
     """Read the whole answer.
 
     Raises:
         Unavailable, QuorumError, DeadlineExceeded: its status is 500 or more.
     """
-    read = response.method == "GET"
     body = bytearray()
     async with response:
         async for chunk in response.content.iter_any():

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.api import Api
+from dynamo.core import bulk
 from dynamo.core.figures import Figure
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import Target
@@ -12,6 +13,7 @@ from dynamo.http.request import Request
 from dynamo.http.resources.admin import AdminRequests
 from dynamo.http.resources.bucket_types import BucketTypes
 from dynamo.http.resources.buckets import Buckets
+from dynamo.http.resources.bulk import BulkRequests
 from dynamo.http.resources.cluster import ClusterChanges
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
 from dynamo.http.resources.metrics import Metrics
@@ -48,6 +50,9 @@ class Resources:
         )
         self.objects = Objects(api, bodies)
         self.datatypes = Datatypes(api, self.objects, operations)
+        self.bulk = BulkRequests(
+            api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
+        )
         self.buckets = Buckets(api, small_bodies)
         self.types = BucketTypes(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)

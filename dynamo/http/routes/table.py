@@ -2,12 +2,13 @@
 
 from typing import Final
 
-from dynamo.http.routes import admin, buckets, datatypes, objects, server, users
+from dynamo.http.routes import admin, buckets, bulk, datatypes, objects, server, users
 
 ROUTES: Final = (
     *server.routes(),
     *buckets.routes(),
     *objects.routes(),
+    *bulk.routes(),
     *datatypes.routes(),
     *admin.routes(),
     *users.routes(),

@@ -136,11 +136,11 @@ class HeldReads:
         cancelled: reads whose client left.
     """
 
-    def __init__(self, node):
+    def __init__(self, node, method="get"):
         self.let_go = asyncio.Event()
         self.waiting = self.waiting_max = self.cancelled = 0
-        self._get = node.coordinator.get
-        node.coordinator.get = self._held
+        self._get = getattr(node.coordinator, method)
+        setattr(node.coordinator, method, self._held)
         node.coordinator.get_page = self._left_to_get
 
     async def _left_to_get(self, *_):

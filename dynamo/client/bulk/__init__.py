@@ -1,0 +1,1 @@
+"""Requests for many keys of one bucket."""

@@ -1,0 +1,48 @@
+"""Reads of many keys."""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bulk.pages import Operation, Pages, key_bytes
+from dynamo.client.codecs import Codec, T
+from dynamo.client.options import ReadOptions
+from dynamo.client.paths import Name
+from dynamo.client.values import Context, Found, Resolver
+from dynamo.core.bulk import Item, Result, Sibling, text_or_binary, to_json, value_of
+from dynamo.core.values import Value
+
+
+async def get_many(
+    requests: BucketRequests,
+    keys: Iterable[Name],
+    options: ReadOptions,
+    codec: Codec[T],
+    resolve: Resolver[T] | None,
+    get: Callable[..., Awaitable[Found[T]]],
+) -> list[Found[T]]:
+    """See `BucketClient.get_many`; `get` reads one key."""
+
+    def decode(result: Result) -> Found[T]:
+        siblings = result.values or ()
+        return Found(
+            siblings=tuple(map(_value_of, siblings)),
+            ttls_s=tuple([sibling.ttl_s for sibling in siblings]),
+            context=None if result.context is None else Context(result.context),
+            reached_primary=result.primaries != 0,
+            resolve=resolve,
+            codec=codec,
+        )
+
+    operation = Operation("get", ReadOptions, _encode, decode, lambda key: get(key, **options))
+    return await Pages(requests, operation, keys, options).run()
+
+
+def _encode(key: Name) -> tuple[bytes, bytes]:
+    name = key_bytes(key)
+    return name, to_json(Item(*text_or_binary(name)))
+
+
+def _value_of(sibling: Sibling) -> Value:
+    if sibling.deleted:
+        return Value(body=b"", modified_at_ms=sibling.modified_at_ms, deleted=True)
+    return value_of(sibling, sibling.modified_at_ms)

@@ -1,0 +1,98 @@
+"""Writes and deletes of many keys."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+from dynamo.client.answers import only_stand_ins
+from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bulk.pages import Operation, Pages, key_bytes
+from dynamo.client.codecs import Codec, encoded
+from dynamo.client.options import DeleteOptions, PutOptions
+from dynamo.client.paths import Name
+from dynamo.client.values import Context
+from dynamo.core.bulk import DeleteItem, Result, put_item_of, text_or_binary, to_json
+from dynamo.core.lifetimes import lifetime_errors
+from dynamo.errors import BadRequest
+
+_Delete = Name | tuple[Name, Context | None]
+
+
+class Put(NamedTuple):
+    """One write of `put_many`.
+
+    Attributes:
+        value: as for `put`.
+        context: of a read; the write replaces what that showed.
+        ttl_s: takes the place of the call's.
+    """
+
+    key: Name
+    value: Any
+    context: Context | None = None
+    ttl_s: float | None = None
+
+
+async def put_many(
+    requests: BucketRequests,
+    values: Mapping[Any, Any] | Iterable[tuple[Name, Any] | Put],
+    options: PutOptions,
+    codec: Codec[Any],
+    put: Callable[..., Awaitable[None]],
+) -> None:
+    """See `BucketClient.put_many`; `put` stores one value."""
+
+    def encode(given: tuple[Name, Any] | Put) -> tuple[bytes, bytes]:
+        key, value, context, ttl_s = _as_put(given)
+        if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
+            raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+        name = key_bytes(key)
+        return name, to_json(put_item_of(name, encoded(value, codec), _token(context), ttl_s))
+
+    def alone(given: tuple[Name, Any] | Put) -> Awaitable[None]:
+        key, value, context, ttl_s = _as_put(given)
+        own = options if ttl_s is None else {**options, "ttl_s": ttl_s}
+        return put(key, value, context=context, **own)
+
+    operation = Operation("put", PutOptions, encode, lambda _: None, alone)
+    writes = values.items() if isinstance(values, Mapping) else values
+    await Pages(requests, operation, writes, options).run()
+
+
+async def delete_many(
+    requests: BucketRequests, keys: Iterable[_Delete], options: DeleteOptions
+) -> list[bool]:
+    """See `BucketClient.delete_many`."""
+    operation = Operation("delete", DeleteOptions, _encode_delete, _was_there, _too_large)
+    return await Pages(requests, operation, keys, options).run()
+
+
+def _as_put(given: object) -> Put:
+    if isinstance(given, Put):
+        return given
+    if isinstance(given, tuple | list) and len(given) == 2:
+        return Put(*given)
+    raise BadRequest(f"a write is a pair of key and value, or a Put; got {given!r:.80}")
+
+
+def _token(context: object) -> bytes | None:
+    if context is None:
+        return None
+    if not isinstance(context, Context):
+        raise BadRequest(f"a context must be that of a read, got {context!r:.80}")
+    return context.token
+
+
+def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
+    key, context = given if isinstance(given, tuple) and len(given) == 2 else (given, None)
+    name = key_bytes(key)
+    return name, to_json(DeleteItem(*text_or_binary(name), _token(context)))
+
+
+def _was_there(result: Result) -> bool:
+    if result.primaries == 0:
+        raise only_stand_ins()
+    return result.status == 204
+
+
+def _too_large(_: _Delete) -> Awaitable[bool]:
+    raise BadRequest("the context is too long to be that of a read")

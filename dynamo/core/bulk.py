@@ -1,0 +1,273 @@
+"""The JSON of bulk requests and their answers, as nodes and clients write and read it.
+
+Keys and values are bytes. Each is written as text if it is UTF-8, and otherwise in base64, in a
+field whose name ends in `_base64`.
+"""
+
+import json
+import re
+from typing import Final, Generic, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from dynamo.core.values import Link, Value
+from dynamo.errors import BadRequest
+
+KEYS_MAX: Final = 1000
+"""Keys in one request."""
+
+BYTES_MAX: Final = 4 * 2**20
+"""Size of a request's body, and of the values in an answer. Both are worked on in one piece."""
+
+METADATA_CHARS_MAX: Final = 32 * 1024
+METADATA_ENTRIES_MAX: Final = 900
+"""With these, a single GET can send the metadata of any value as headers."""
+
+TEXT_TYPE: Final = "text/plain; charset=utf-8"
+BINARY_TYPE: Final = "application/octet-stream"
+
+_NOT_IN_HEADERS: Final = r"\x00-\x08\x0a-\x1f\x7f\ud800-\udc7f\udd00-\udfff"
+_HEADER_TEXT: Final = re.compile(f"[^{_NOT_IN_HEADERS}]*")
+_MEDIA_TYPE: Final = re.compile(r"[^/;]+/[^/;]+(;.*)?")
+_TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_INTEGER: Final = re.compile(r"[+-]?[0-9]{1,1000}")
+
+_T = TypeVar("_T")
+
+_Fields = tuple[
+    str | None,
+    bytes | None,
+    str,
+    str,
+    dict[str, str] | None,
+    list[tuple[str, str]] | None,
+    list[tuple[str, str, str]] | None,
+]
+"""From `value` to `links`, as `PutItem` and `Sibling` have them."""
+
+
+class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """A key to read."""
+
+    key: str | None = None
+    key_base64: bytes | None = None
+
+    def name(self) -> bytes:
+        """The key. Raises `BadRequest` unless exactly one of its two fields is given."""
+        return _either("key", self.key, self.key_base64)
+
+
+class DeleteItem(Item):
+    """A key to delete, and what its client has seen of it."""
+
+    context: bytes | None = None
+
+
+class PutItem(DeleteItem):
+    """A value to store. The fields that describe it are those of `Sibling`."""
+
+    value: str | None = None
+    value_base64: bytes | None = None
+    content_type: str | None = None
+    content_encoding: str = ""
+    meta: dict[str, str] | None = None
+    indexes: list[tuple[str, str]] | None = None
+    links: list[tuple[str, str, str]] | None = None
+    ttl_s: float | None = None
+
+
+class Items(Struct, Generic[_T], forbid_unknown_fields=True):
+    """The body of a request."""
+
+    keys: list[_T]
+
+
+class Sibling(Struct, omit_defaults=True, gc=False):
+    """One value of a key, or a tombstone that is concurrent with values."""
+
+    value: str | None = None
+    value_base64: bytes | None = None
+    content_type: str | None = None
+    content_encoding: str = ""
+    meta: dict[str, str] | None = None
+    indexes: list[tuple[str, str]] | None = None
+    links: list[tuple[str, str, str]] | None = None
+    ttl_s: float | None = None
+    modified_at_ms: int = 0
+    deleted: bool = False
+
+
+class Result(Struct, omit_defaults=True, gc=False):
+    """What became of one key. Status and fields are those of the answer to a single request.
+
+    Attributes:
+        primaries: 0 if only stand-ins answered a read.
+        ttl_s: of a value that was stored.
+        definite: whether a failed request surely had no effect.
+    """
+
+    key: str | None = None
+    key_base64: bytes | None = None
+    status: int = 0
+    values: list[Sibling] | None = None
+    context: bytes | None = None
+    primaries: int | None = None
+    ttl_s: float | None = None
+    error: str | None = None
+    definite: bool | None = None
+    acks: int | None = None
+    retry_after_s: float | None = None
+
+
+class Results(Struct):
+    """The body of an answer: how many keys have an `error`, and a result for each, in order."""
+
+    failed: int
+    results: list[Result]
+
+
+def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
+    """The two fields for a key or a value. NUL is no text: JSON would take six bytes for it."""
+    try:
+        return (None, data) if b"\0" in data else (data.decode(), None)
+    except UnicodeDecodeError:
+        return None, data
+
+
+def sibling_of(value: Value, left_ms: int | None = None) -> Sibling:
+    """A value as JSON has it."""
+    if value.deleted:
+        return Sibling(modified_at_ms=value.modified_at_ms, deleted=True)
+    ttl_s = None if left_ms is None else left_ms / 1000
+    return Sibling(*_fields_of(value), ttl_s, value.modified_at_ms)
+
+
+def put_item_of(name: bytes, value: Value, context: bytes | None, ttl_s: float | None) -> PutItem:
+    """A write as JSON has it."""
+    key, key_base64 = text_or_binary(name)
+    return PutItem(key, key_base64, context, *_fields_of(value), ttl_s)
+
+
+def _fields_of(value: Value) -> _Fields:
+    return (
+        *text_or_binary(value.body),
+        value.content_type,
+        value.content_encoding,
+        dict(value.meta) if value.meta else None,
+        [*value.indexes] if value.indexes else None,
+        [*map(_link_texts, value.links)] if value.links else None,
+    )
+
+
+def value_of(given: Sibling | PutItem, modified_at_ms: int = 0) -> Value:
+    """The inverse of `sibling_of`, for all but tombstones.
+
+    Raises:
+        BadRequest: the body is missing or given twice.
+    """
+    content_type = given.content_type
+    if content_type is None:
+        content_type = BINARY_TYPE if given.value is None else TEXT_TYPE
+    return Value(
+        body=_either("value", given.value, given.value_base64),
+        content_type=content_type,
+        content_encoding=given.content_encoding,
+        meta=tuple((name.lower(), text) for name, text in given.meta.items()) if given.meta else (),
+        indexes=tuple((name.lower(), t) for name, t in given.indexes) if given.indexes else (),
+        links=tuple(map(_link_names, given.links)) if given.links else (),
+        modified_at_ms=modified_at_ms,
+    )
+
+
+def check_metadata(value: Value) -> None:
+    """Check that a single PUT could have brought this value, whose metadata are headers there.
+
+    Raises:
+        BadRequest: it could not.
+    """
+    if not _MEDIA_TYPE.fullmatch(value.content_type):
+        raise BadRequest(f"content_type must be like text/plain, got {value.content_type!r:.80}")
+    texts = value.content_type + value.content_encoding
+    if value.meta or value.indexes or value.links:
+        texts += _entries_text(value)
+    if len(texts) > METADATA_CHARS_MAX:
+        raise BadRequest(f"metadata has at most {METADATA_CHARS_MAX} characters, got {len(texts)}")
+    if not _HEADER_TEXT.fullmatch(texts):
+        raise BadRequest("metadata and content_type cannot hold line breaks or control characters")
+
+
+def _entries_text(value: Value) -> str:
+    """All texts of `meta`, `indexes` and `links`, which are checked."""
+    entries = (*value.meta, *value.indexes)
+    if len(entries) + len(value.links) > METADATA_ENTRIES_MAX:
+        raise BadRequest(f"meta, indexes and links have at most {METADATA_ENTRIES_MAX} entries")
+    for name, _ in entries:
+        if not _TOKEN.fullmatch(name):
+            raise BadRequest(f"{name!r:.80} cannot name metadata: use letters, digits, - and _")
+    if len(dict(value.meta)) < len(value.meta):
+        raise BadRequest("the names in meta must differ in more than case")
+    for name, term in value.indexes:
+        if not (name.endswith("_bin") or (name.endswith("_int") and _INTEGER.fullmatch(term))):
+            raise BadRequest(f"the index {name!r:.80} must end in _bin, or in _int for an integer")
+    if not all(map(all, value.links)):
+        raise BadRequest("a link needs a bucket, a key and a tag")
+    # A header has each byte of a link as up to three characters.
+    return "".join(map("".join, entries)) + "%XX" * sum(map(len, map(b"".join, value.links)))
+
+
+def _either(field: str, text: str | None, binary: bytes | None) -> bytes:
+    if binary is None and text is not None:
+        return _bytes(text)
+    if text is None and binary is not None:
+        return binary
+    raise BadRequest(f"give either {field} or {field}_base64")
+
+
+def _bytes(text: str) -> bytes:
+    try:
+        return text.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        raise BadRequest(f"not Unicode text: {text!a:.80}") from None
+
+
+def _link_texts(link: Link) -> tuple[str, str, str]:
+    bucket, key, tag = (name.decode("utf-8", "surrogateescape") for name in link)
+    return bucket, key, tag
+
+
+def _link_names(link: tuple[str, str, str]) -> Link:
+    bucket, key, tag = map(_bytes, link)
+    return bucket, key, tag
+
+
+# Metadata may hold bytes that are no UTF-8. They are written as `\udcXX`, as in lists of keys, and
+# only the standard library's slower JSON takes these.
+
+
+def to_json(document: object) -> bytes:
+    """One of these structs as JSON."""
+    try:
+        return msgspec.json.encode(document)
+    except UnicodeEncodeError:
+        return json.dumps(msgspec.to_builtins(document), separators=(",", ":")).encode()
+
+
+def from_json(data: bytes | str, decoder: msgspec.json.Decoder[_T]) -> _T:
+    """The inverse of `to_json`.
+
+    Raises:
+        ValueError: it is no JSON, or not of the decoder's type.
+    """
+    try:
+        try:
+            return decoder.decode(data)
+        except msgspec.ValidationError:
+            raise
+        except msgspec.DecodeError as error:
+            if "surrogate" not in str(error):
+                raise
+            document: _T = msgspec.convert(json.loads(data), decoder.type)
+            return document
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(str(error)) from None

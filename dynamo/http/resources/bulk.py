@@ -1,0 +1,224 @@
+"""The handlers for many keys of one bucket; `core/bulk.py` has their JSON.
+
+A request that is wrong as a whole is refused like any other. Otherwise the status is 200, and each
+key has the status that a request for it alone would have had.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from msgspec.json import Decoder
+
+from dynamo.api.api import Api
+from dynamo.api.bulk import Delete, Put
+from dynamo.api.objects import Deleted, Stored
+from dynamo.api.views import ObjectView
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.bulk import (
+    KEYS_MAX,
+    DeleteItem,
+    Item,
+    Items,
+    PutItem,
+    Result,
+    Results,
+    check_metadata,
+    from_json,
+    sibling_of,
+    to_json,
+    value_of,
+)
+from dynamo.core.codec import decode_context
+from dynamo.core.ids import Bucket, check_key
+from dynamo.core.siblings import Context
+from dynamo.errors import (
+    BadRequest,
+    CodecError,
+    DynamoError,
+    QuorumError,
+    RequestError,
+    TooManyRequests,
+)
+from dynamo.http.credentials import credentials_in
+from dynamo.http.failures import reply_to
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.negotiation import guards_write
+from dynamo.http.parameters import Parameters, parse_parameters
+from dynamo.http.paths import Target
+from dynamo.http.reply import JSON, VARY, Reply, text
+from dynamo.http.request import Request
+from dynamo.http.resources.object_view import with_datatype_rendered
+from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
+
+_ONLY_FOR_ONE_KEY: Final = text(
+    400, "conditions, X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
+)
+
+_Item = TypeVar("_Item", bound=Item)
+_Job = TypeVar("_Job")
+_Done = TypeVar("_Done")
+
+
+class _Kind(NamedTuple, Generic[_Item, _Job, _Done]):
+    """How the three requests differ.
+
+    Attributes:
+        method: of the same request for one key.
+        job: makes the argument for `run` of an item and the wall clock, or raises `BadRequest`.
+        show: fills in the result of a key that did not fail.
+    """
+
+    method: str
+    decoder: Decoder[Items[_Item | str]]
+    of_name: Callable[[str], _Item]
+    job: Callable[[_Item, int], _Job]
+    run: Callable[
+        [Bucket, Sequence[_Job], RequestOptions, float], Awaitable[list[_Done | DynamoError]]
+    ]
+    show: Callable[[Result, _Done], None]
+
+
+class BulkRequests:
+    """Handlers for the paths `bulk/get`, `bulk/put` and `bulk/delete` of a bucket."""
+
+    def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._api = api
+        self._bodies = bodies
+        self._clock_s = asyncio.get_running_loop().time
+
+    def get(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """Read many keys."""
+        kind = _Kind("GET", _GETS, Item, _name_of, self._api.bulk.get, _show_found)
+        return self._answer(kind, request, target, parse_parameters(query))
+
+    def put(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """Store many values."""
+        kind = _Kind("PUT", _PUTS, PutItem, _put_of, self._api.bulk.put, _show_stored)
+        return self._answer(kind, request, target, parse_parameters(query))
+
+    def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
+        """Delete many keys."""
+        run = self._api.bulk.delete
+        kind = _Kind("DELETE", _DELETES, DeleteItem, _delete_of, run, _show_deleted)
+        return self._answer(kind, request, target, parse_parameters(query))
+
+    async def _answer(
+        self, kind: _Kind[_Item, _Job, _Done], request: Request, target: Target, wanted: Parameters
+    ) -> Reply:
+        if kind.method != "PUT":
+            wanted.check_without_ttl()
+        if _is_for_one_key(request, wanted):
+            return _ONLY_FOR_ONE_KEY
+        timeout_s = wanted.within_s(self._api.config.request_timeout_s)
+        deadline_s = self._clock_s() + timeout_s
+        body = await self._bodies.read(request, within_s=timeout_s)
+        if isinstance(body, Reply):
+            return body
+        items = [kind.of_name(one) if isinstance(one, str) else one for one in _items(body, kind)]
+        results = [Result(item.key, item.key_base64) for item in items]
+        allowed, refusal = self._api.logins.check_rate(request.derived[credentials_in], len(items))
+        failures: list[tuple[Result, DynamoError]] = []
+        if refusal is not None:
+            failures += [(result, refusal) for result in results[allowed:]]
+        jobs, begun, now_ms = [], [], self._api.wall_ms()
+        for item, result in zip(items[:allowed], results, strict=False):
+            try:
+                jobs.append(kind.job(item, now_ms))
+                begun.append(result)
+            except BadRequest as error:
+                failures.append((result, error.with_traceback(None)))
+        bucket, left_s = Bucket(target.bucket_type, target.bucket), deadline_s - self._clock_s()
+        outcomes = await kind.run(bucket, jobs, wanted.asked, left_s)
+        for result, done in zip(begun, outcomes, strict=True):
+            if isinstance(done, DynamoError):
+                failures.append((result, done))
+            else:
+                kind.show(result, done)
+        for result, failure in failures:
+            self._show_failure(result, failure, is_read=kind.method == "GET")
+        return Reply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
+
+    def _show_failure(self, result: Result, error: DynamoError, *, is_read: bool) -> None:
+        if isinstance(error, QuorumError):
+            self._api.cluster.explain(error)
+        reply = reply_to(error, "GET")  # without the words for what the fields say
+        result.status = reply.status
+        result.error = reply.body.decode("utf-8", "replace").strip()
+        result.definite = is_read or error.definite
+        if isinstance(error, TooManyRequests):
+            result.retry_after_s = round(error.retry_after_s, 3)
+        elif isinstance(error, RequestError) and not result.definite:
+            result.acks = error.acks
+
+
+_GETS: Final = Decoder(Items[Item | str])
+_PUTS: Final = Decoder(Items[PutItem | str])
+_DELETES: Final = Decoder(Items[DeleteItem | str])
+
+
+def _is_for_one_key(request: Request, wanted: Parameters) -> bool:
+    headers = request.headers
+    return (
+        any(name in headers for name in (SESSION, VCLOCK, IF_NOT_MODIFIED))
+        or guards_write(headers)
+        or wanted.trace
+        or wanted.return_body
+        or wanted.vtag is not None
+    )
+
+
+def _items(body: bytes, kind: _Kind[_Item, _Job, _Done]) -> list[_Item | str]:
+    try:
+        items = from_json(body, kind.decoder).keys
+    except ValueError as error:
+        one = '{"key":"a","value":"text"}' if kind.method == "PUT" else '"a"'
+        raise BadRequest(f'the body must be JSON like {{"keys":[{one}]}}: {error!s:.300}') from None
+    if len(items) > KEYS_MAX:
+        raise BadRequest(f"a request has at most {KEYS_MAX} keys, got {len(items)}")
+    return items
+
+
+def _name_of(item: Item, _now_ms: int) -> bytes:
+    return check_key(item.name())
+
+
+def _put_of(item: PutItem, now_ms: int) -> Put:
+    value = value_of(item, now_ms)
+    check_metadata(value)
+    return Put(check_key(item.name()), value, _context_of(item), item.ttl_s)
+
+
+def _delete_of(item: DeleteItem, _now_ms: int) -> Delete:
+    return Delete(check_key(item.name()), _context_of(item))
+
+
+def _context_of(item: DeleteItem) -> Context | None:
+    try:
+        return None if item.context is None else decode_context(item.context)
+    except CodecError as error:
+        raise BadRequest(f"context is not one that was read here: {error}") from None
+
+
+def _show_found(result: Result, view: ObjectView) -> None:
+    result.status = 404
+    if view.values:
+        result.context = view.context
+    if view.exists:
+        values, now_ms = with_datatype_rendered(view).values, view.now_ms
+        result.status = 200 if len(values) == 1 else 300
+        result.values = [sibling_of(value, value.left_ms(now_ms)) for _, value in values]
+    if view.is_from_stand_ins:
+        result.primaries = 0
+
+
+def _show_stored(result: Result, stored: Stored) -> None:
+    result.status = 204
+    if stored.left_ms is not None:
+        result.ttl_s = stored.left_ms / 1000
+
+
+def _show_deleted(result: Result, deleted: Deleted) -> None:
+    result.status = 204 if deleted.was_there else 404
+    if deleted.is_from_stand_ins:
+        result.primaries = 0

@@ -1,0 +1,65 @@
+"""Routes for many keys of one bucket."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.core.bulk import KEYS_MAX
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import WITH_BODY, Answers, in_json, json_of, shared
+from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING
+from dynamo.http.openapi.parts import Json
+from dynamo.http.routes.route import OBJECTS, Route
+
+_BUCKETS: Final = {"": "/buckets/{bucket}", "Typed": "/types/{bucket_type}/buckets/{bucket}"}
+_ANY: Final = ("n_val", "sloppy_quorum", "timeout")
+
+_ANSWERS: Final[Answers] = {
+    **WITH_BODY,
+    "200": in_json("A result for each key, also for those that failed.", "BulkResults"),
+    "404": shared("UnknownType"),
+}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    for style, bucket in _BUCKETS.items():
+        yield Route(
+            "POST",
+            f"{bucket}/bulk/get",
+            lambda on: on.bulk.get,
+            f"readObjects{style}",
+            f"Read up to {KEYS_MAX} keys: each has a result of its own.",
+            _ANSWERS,
+            (*READING, *_ANY),
+            needs=(Permission.GET,),
+            tag=OBJECTS,
+            body=_body("BulkGet"),
+        )
+        yield Route(
+            "POST",
+            f"{bucket}/bulk/put",
+            lambda on: on.bulk.put,
+            f"storeObjects{style}",
+            f"Store up to {KEYS_MAX} values: each succeeds or fails by itself.",
+            _ANSWERS,
+            (*WRITING, *EXPIRING, *_ANY),
+            needs=(Permission.PUT,),
+            tag=OBJECTS,
+            body=_body("BulkPut"),
+        )
+        yield Route(
+            "POST",
+            f"{bucket}/bulk/delete",
+            lambda on: on.bulk.delete,
+            f"deleteObjects{style}",
+            f"Delete up to {KEYS_MAX} keys: each succeeds or fails by itself.",
+            _ANSWERS,
+            (*READING, *WRITING, "rw", *_ANY),
+            needs=(Permission.DELETE,),
+            tag=OBJECTS,
+            body=_body("BulkDelete"),
+        )
+
+
+def _body(schema: str) -> Json:
+    return {"description": "The keys.", "required": True, "content": json_of(schema)}

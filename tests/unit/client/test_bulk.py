@@ -1,0 +1,133 @@
+"""Requests for many keys: against a real node, and against nodes that fail."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from dynamo import JSON, BulkError, Client, Conflict, Put, QuorumError, Session, Value
+from dynamo.client.bulk import pages
+from dynamo.client.errors import Refused, Unsupported
+from dynamo.core.bulk import BYTES_MAX
+from dynamo.errors import BadRequest
+from tests.unit.client.scripted import hangs_up, node, says
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+
+STORED = {"status": 204}
+UNMET = {"status": 503, "error": "W-value unsatisfied: 1/2", "definite": True}
+IN_DOUBT = {**UNMET, "definite": False, "acks": 1}
+
+
+def answers(*results):
+    return says(200, json.dumps({"failed": 0, "results": results}).encode())
+
+
+def keys_sent(to):
+    return [[item["key"] for item in json.loads(body)["keys"]] for body in to.bodies]
+
+
+@asynccontextmanager
+async def real():
+    async with (
+        running() as alone,
+        serving(alone) as server,
+        Client([f"http://127.0.0.1:{server.port}"]) as client,
+    ):
+        yield client
+
+
+@pytest.fixture
+def pages_of_two(monkeypatch):
+    monkeypatch.setattr(pages, "KEYS_MAX", 2)
+
+
+async def test_any_number_of_keys_is_written_read_and_deleted(pages_of_two):
+    async with real() as client:
+        bucket = client.bucket("b", codec=JSON)
+        await bucket.put_many({f"k{number}": {"n": number} for number in range(5)})
+        found = await bucket.get_many(f"k{number}" for number in (4, 9, 0))
+        assert [one.value for one in found] == [{"n": 4}, None, {"n": 0}]
+        assert await bucket.delete_many(["k1", "k9", ("k4", found[0].context)]) == [1, 0, 1]
+        assert await bucket.get_many([]) == []
+
+
+async def test_a_read_of_many_shows_what_single_reads_show():
+    value = Value(body=b"\xff", meta=(("a", "é"),), links=((b"b", b"\xfe", b"t"),))
+    async with real() as client:
+        bucket = client.bucket("b", bucket_type="multi")
+        await bucket.put_many([Put(b"\xff", value, ttl_s=60), ("two", b"1"), ("two", b"2")])
+        one, two = await bucket.get_many([b"\xff", "two"])
+        assert [one, two] == [await bucket.get(b"\xff"), await bucket.get("two")]
+        assert (one.ttl_s, one.value.meta) == (60, value.meta)
+        with pytest.raises(Conflict):
+            _ = two.value
+        await bucket.put_many([Put("two", b"3", two.context)])
+        assert (await bucket.get("two")).value.body == b"3"
+
+
+async def test_values_that_exceed_a_request_or_an_answer_take_further_ones():
+    sizes = {"a": BYTES_MAX // 2, "large": BYTES_MAX + 1, "b": BYTES_MAX // 2, "c": 1}
+    async with real() as client:
+        await client.bucket("b").put_many({key: b"x" * size for key, size in sizes.items()})
+        found = await client.bucket("b").get_many(sizes)
+    assert [len(one.value.body) for one in found] == [*sizes.values()]
+
+
+async def test_a_wrong_key_or_value_hides_no_other_result():
+    async with real() as client:
+        bucket = client.bucket("b")
+        with pytest.raises(BulkError) as failed:
+            await bucket.put_many([("", b"v"), ("a", b"v"), ("b", "text"), "c"])
+        assert ([*failed.value.errors], failed.value.definite) == ([0, 2, 3], False)
+        with pytest.raises(BulkError) as failed:
+            await bucket.get_many([5, "a"])
+        assert (failed.value.results[1].value.body, failed.value.definite) == (b"v", True)
+
+
+async def test_what_is_wrong_for_all_keys_is_raised_as_it_is():
+    async with real() as client:
+        with pytest.raises(Refused):
+            await client.bucket("b", bucket_type="none").get_many(["a"])
+        with pytest.raises(BadRequest):
+            await client.bucket("b").delete_many("abc")
+        with pytest.raises(BadRequest):
+            await client.bucket("b").get_many(["a"], session=Session())
+
+
+async def test_only_writes_that_had_no_effect_go_to_the_next_endpoint():
+    async with (
+        node(answers(STORED, UNMET, IN_DOUBT)) as one,
+        node(answers(STORED)) as two,
+        Client([one.url, two.url]) as client,
+    ):
+        with pytest.raises(BulkError) as failed:
+            await client.bucket("b").put_many(dict.fromkeys("abc", b""))
+    assert (keys_sent(one), keys_sent(two)) == ([["a", "b", "c"]], [["b"]])
+    [(place, error)] = failed.value.errors.items()
+    assert (place, type(error), error.definite, error.acks) == (2, QuorumError, False, 1)
+
+
+async def test_after_a_lost_request_each_key_says_whether_it_may_be_stored(pages_of_two):
+    async with node(answers(STORED, STORED), hangs_up) as one, Client([one.url]) as client:
+        with pytest.raises(BulkError) as failed:
+            await client.bucket("b").put_many(dict.fromkeys("abcde", b""))
+    assert {at: e.definite for at, e in failed.value.errors.items()} == {2: 0, 3: 0, 4: 1}
+    assert len(one.requests) == 2
+
+
+async def test_a_lost_read_goes_to_the_next_endpoint():
+    async with (
+        node(hangs_up) as one,
+        node(answers({"status": 404, "primaries": 0})) as two,
+        Client([one.url, two.url]) as client,
+    ):
+        [found] = await client.bucket("b").get_many(["a"])
+    assert (found.value, found.reached_primary) == (None, False)
+
+
+async def test_a_node_of_an_older_release_is_named_as_the_cause():
+    async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
+        with pytest.raises(BulkError) as failed:
+            await client.bucket("b").put_many({"a": b""})
+    assert (type(failed.value.errors[0]), failed.value.definite) == (Unsupported, True)
