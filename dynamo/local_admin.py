@@ -1,5 +1,6 @@
 """How a program on the machine of a node logs in as its `local-admin`."""
 
+import os
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -33,7 +34,7 @@ def local_admin_of(settings_path: Path) -> tuple[str, Path]:
     Raises:
         ConfigError: the settings are wrong, or the node has never run here.
     """
-    config = load(settings_path).node
+    config = load(settings_path, os.environ).node
     login_file = config.data_dir / LOCAL_ADMIN
     with suppress(PermissionError):  # reading it says so
         if not login_file.exists():

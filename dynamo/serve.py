@@ -9,6 +9,7 @@ import ctypes
 import faulthandler
 import gc
 import logging
+import os
 import random
 import secrets
 import signal
@@ -18,7 +19,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
-from dynamo import advice, limits
+from dynamo import advice, limits, variables
 from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
@@ -74,7 +75,7 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
         StartupError: the node cannot start.
     """
     open_missing()
-    settings = load(path)
+    settings = load(path, os.environ)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_enough(settings.node)
     http_port(settings.node).require_free()
@@ -137,8 +138,11 @@ def _warn_of_settings(settings: Settings) -> None:
         *doubts,
         *advice.about_open_ports(settings.node),
         *limits.warnings(settings.node),
+        *variables.warnings(os.environ),
     ):
         log.warning(sentence)
+    if given := variables.given(os.environ):
+        log.info("settings from the environment", extra={"variables": ",".join(given)})
 
 
 def _warn_of_network(store: Path) -> None:

@@ -19,6 +19,7 @@ from typing import Final, TypeVar, get_type_hints
 
 import msgspec
 
+from dynamo import variables
 from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
@@ -61,13 +62,26 @@ class Settings:
     node: NodeConfig
 
 
-def load(path: Path) -> Settings:
-    """The settings of one node.
+def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
+    """The settings of one node. Those in `environment` replace those of the file.
 
     Raises:
         ConfigError: the file cannot be read, or a setting is wrong.
     """
-    tables = _read(path)
+    tables, environment = _read(path), environment or {}
+    given = {variable: variables.VARIABLES[variable] for variable in variables.given(environment)}
+    for variable, setting in given.items():
+        tables[setting.table][setting.name] = variables.value_of(variable, environment[variable])
+    try:
+        return _of_node(path, tables)
+    except ConfigError as error:
+        for variable, setting in given.items():
+            if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
+                error.add_note(f"{setting.name} is from the variable {variable}, not the file.")
+        raise
+
+
+def _of_node(path: Path, tables: Mapping[str, _Raw]) -> Settings:
     cluster = _cluster(path, tables["cluster"])
     node = _convert(path, "node", tables["node"], NodeConfig)
     node = replace(node, data_dir=path.parent / node.data_dir)

@@ -24,6 +24,7 @@ from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local_admin import local_address, local_url
 from dynamo.settings import Settings, write
+from dynamo.variables import without_settings
 
 COMMAND: Final = (sys.executable, "-m", "dynamo")
 """The command that runs a node, followed by `serve --config FILE`."""
@@ -166,7 +167,7 @@ class NodeProcess:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=log_fd,
                 stderr=asyncio.subprocess.STDOUT,
-                env=os.environ | _ENVIRONMENT,
+                env=without_settings(os.environ) | _ENVIRONMENT,
                 pass_fds=(self._lock_fd,),
                 start_new_session=True,  # Ctrl-C on a terminal must reach only the parent
             )

@@ -260,6 +260,12 @@ async def test_a_node_that_does_not_start_says_why_and_takes_the_others_with_it(
     assert foreign.exists()
 
 
+async def test_nodes_take_no_settings_from_the_environment(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("DYNAMO_NODE_ID", "other")
+    async with LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1)) as cluster:
+        assert "node n1 serves" in cluster.nodes[N1].log_path.read_text()
+
+
 async def test_the_log_of_the_run_before_is_kept(tmp_path: Path) -> None:
     base_port = free_base_port(1)
     for _ in range(2):

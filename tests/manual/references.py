@@ -16,6 +16,22 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 _MADE = "<!-- Made from the code by `python -m tests.manual.references`. Do not edit. -->"
 
+_ENVIRONMENT = """\
+## Environment variables
+
+A variable replaces a setting of the file, so that one file or image serves all nodes. Its name is
+the setting in capitals after `DYNAMO_`, or for `[cluster]` after `DYNAMO_CLUSTER_`.
+
+| kind | example |
+|---|---|
+| text, without quotes | `DYNAMO_NODE_ID=n1`, `DYNAMO_CLUSTER_NAME=shop` |
+| number, switch | `DYNAMO_HTTP_PORT=8080`, `DYNAMO_READ_REPAIR=false` |
+| list, with commas | `DYNAMO_SEEDS=n1@10.0.0.1:9098,n2@10.0.0.2:9098` |
+| table, as in TOML | `DYNAMO_CLUSTER_BUCKET_DEFAULTS={ n_val = 1 }` |
+
+An empty variable is ignored. The log names the variables that are used, and warns of unknown ones.
+Commands with `--config` read them too. The nodes of `dynamo up` do not."""
+
 
 def _table(*rows):
     head, *body = (
@@ -64,6 +80,7 @@ def settings_page():
         "## `[node]`",
         "These may differ between nodes. A change takes effect at the next start.",
         _settings(NodeConfig),
+        _ENVIRONMENT,
     )
 
 
