@@ -24,6 +24,26 @@ CHANGED = "changed"
 
 ACCEPTS = [None, None, None, "*/*", "multipart/mixed", "application/json;q=0.5, */*;q=0.1", "x/y"]
 
+PREPARED = "prepared"
+"""The bucket in which the test has stored the key `one`, and two siblings under `two`."""
+
+_KEYS = "/types/{bucket_type}/buckets/{bucket}/keys"
+_TEXT: dict[str, Any] = {"body": b"text", "media_type": "text/plain"}
+CERTAIN: dict[str, list[tuple[dict[str, str], dict[str, Any]]]] = {
+    f"GET {_KEYS}/{{key}}": [
+        ({"key": "one"}, {"query": {"trace": "true"}}),  # 200, with a receipt
+        ({"key": "two"}, {}),  # 300
+        ({"key": "one"}, {"query": {"r": "9"}}),  # 400
+        ({"key": "none"}, {}),  # 404
+        ({"key": "one"}, {"headers": {"Accept": "x/y"}}),  # 406
+        ({"key": "one"}, {"headers": {"If-Match": '"other"'}}),  # 412
+        ({"key": "one"}, {"query": {"pr": "all"}}),  # 503 with a dead node
+    ],
+    f"PUT {_KEYS}/{{key}}": [({"key": "new"}, _TEXT)],  # 204
+    f"POST {_KEYS}": [({}, _TEXT)],  # 201
+}
+"""Requests in that bucket, so that each usual status is checked whatever is drawn."""
+
 _seen: dict[str, dict[str, str]] = {}
 """Contexts and tags that answers showed, by path: what is drawn is never one."""
 
@@ -33,6 +53,13 @@ def _choice(drawn: object, among: int) -> int:
 
 
 # -- requests ------------------------------------------------------------------------------------
+
+
+@schemathesis.hook
+def before_add_examples(context: HookContext, examples: list[Case[Any]]) -> None:
+    for names, more in CERTAIN.get(context.operation.label, ()):
+        path = {"bucket_type": "multi", "bucket": PREPARED, **names}
+        examples.append(context.operation.Case(path_parameters=path, **more))
 
 
 @schemathesis.hook
@@ -72,6 +99,8 @@ def _thinned(drawn: dict[str, Any]) -> dict[str, Any]:
 @schemathesis.hook
 def before_call(context: HookContext, case: Case[Any], kwargs: dict[str, Any]) -> None:
     """`Accept` is no parameter in OpenAPI; and some send back what they were shown."""
+    if (case.path_parameters or {}).get("bucket") == PREPARED:
+        return
     drawn = (case.query, case.body)
     if case.method == "PUT" and case.path.endswith(("/props", "/riak/{bucket}")):
         for name in case.path_parameters:

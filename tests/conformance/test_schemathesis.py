@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings import load_shared
@@ -30,6 +31,8 @@ RUN_S_MAX = sized(240, thorough=1200)
 PHASES = sized("examples,fuzzing,stateful", thorough="examples,coverage,fuzzing,stateful")
 """Coverage sends every boundary of every parameter: about ten thousand requests."""
 
+USUAL = {200, 201, 204, 300, 400, 404, 406, 412}
+
 DATA, REPORTS = "--exclude-tag=Operators", "--include-tag=Operators"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(2 * RUN_S_MAX)]
@@ -37,7 +40,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(2 * RUN_S_MAX)]
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
-    """Three nodes that serve, with the bucket types that the hooks name."""
+    """Three nodes that serve, with the bucket types and keys that the hooks name."""
     made = LocalCluster(
         tmp_path / "data",
         nodes=3,
@@ -45,11 +48,15 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
         shared=load_shared(HERE / "schemathesis-types.toml"),
     )
     async with made:
+        async with Client([node.url for node in made.nodes.values()]) as client:
+            prepared = client.bucket("prepared", bucket_type="multi")
+            for key, text in (("one", b"1"), ("two", b"1"), ("two", b"2")):
+                await prepared.put(key, text, w=3)
         yield made
 
 
 async def _run(node: NodeProcess, directory: Path, which: str):
-    """One run of schemathesis against a node; returns the answers."""
+    """One run of schemathesis against a node; returns the requests with their answers."""
     har = directory / "answers.har"
     options = [
         *("--seed", str(SEARCH.seed), "--phases", PHASES, "--max-examples", str(EXAMPLES), which),
@@ -77,8 +84,7 @@ async def _run(node: NodeProcess, directory: Path, which: str):
         f"to replay: pytest tests/conformance/test_schemathesis.py --seed {SEARCH.seed}"
         f"{sized('', thorough=' --thorough')}"
     )
-    entries = json.loads(har.read_text())["log"]["entries"]
-    return [entry["response"] for entry in entries]
+    return json.loads(har.read_text())["log"]["entries"]
 
 
 def _has_receipt(headers: list[dict[str, str]]) -> bool:
@@ -86,18 +92,20 @@ def _has_receipt(headers: list[dict[str, str]]) -> bool:
 
 
 async def _try_data(node: NodeProcess, directory: Path) -> set[int]:
-    """The statuses that came. Reports have their own run, or they take all the time."""
-    answers = await _run(node, directory, DATA)
-    assert any(_has_receipt(answer["headers"]) for answer in answers)
-    return {answer["status"] for answer in answers}
+    """The statuses in the prepared bucket. Reports have their own run, as they are slow."""
+    prepared, drawn = [], []
+    for entry in await _run(node, directory, DATA):
+        (prepared if "/prepared/" in entry["request"]["url"] else drawn).append(entry["response"])
+    assert any(_has_receipt(answer["headers"]) for answer in prepared)
+    assert {200, 204, 400, 404, *sized([], thorough=[405])} <= {one["status"] for one in drawn}
+    return {answer["status"] for answer in prepared}
 
 
 async def test_a_healthy_cluster_answers_as_described(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     first, *others = cluster.nodes.values()
-    expected = {200, 201, 204, 300, 400, 404, 406, 412, *sized([], thorough=[405])}
-    assert expected <= await _try_data(first, tmp_path)
+    assert await _try_data(first, tmp_path) >= USUAL
     assert await _run(first, tmp_path, REPORTS)
     await require_unharmed(first, *others)
 
@@ -107,6 +115,6 @@ async def test_a_cluster_with_a_dead_node_answers_as_described(
 ) -> None:
     first, second, third = cluster.nodes.values()
     await third.kill()
-    assert {200, 201, 204, 300, 400, 404, 503} <= await _try_data(first, tmp_path)
+    assert await _try_data(first, tmp_path) >= {*USUAL, 503}
     assert await _run(first, tmp_path, REPORTS)
     await require_unharmed(first, second)
