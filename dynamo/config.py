@@ -79,7 +79,7 @@ _Port = Annotated[
 _OptionalPort = Annotated[
     int, msgspec.Meta(ge=0, le=65535, description="a port from 1 to 65535, or 0 for none")
 ]
-_Weight = Annotated[int, msgspec.Meta(ge=1, le=1000, description="a whole number from 1 to 1000")]
+_Weight = Annotated[int, msgspec.Meta(ge=0, le=1000, description="a whole number from 0 to 1000")]
 _Bytes = Annotated[
     int,
     msgspec.Meta(
@@ -251,7 +251,10 @@ class NodeConfig:
         zone: nodes of one zone may fail together (a rack, a room), so the replicas of a key are
             spread over zones first.
             Counts when the node joins; `dynamo cluster change --zone` changes it later.
-        weight: this node's share of the data relative to other nodes. Counts when it joins;
+        machine: nodes of one machine fail together, so they hold different keys; "" if this node
+            has its machine to itself. `dynamo serve --processes` sets it. Needs level 2.
+        weight: this node's share of the data relative to other nodes; 0 for a gateway, which serves
+            clients and holds no partitions, and needs level 2. Counts when it joins;
             `dynamo cluster change --weight` changes it later.
         join: whether the cluster takes this node in by itself when it is new ("auto"), or waits for
             `dynamo cluster change` ("ask"), for example to let it replace another node.
@@ -318,6 +321,7 @@ class NodeConfig:
     seeds: _Seeds = ()
     peer_addresses: _Addresses = field(default_factory=dict)
     zone: _Zone = ""
+    machine: _Zone = ""
     weight: _Weight = 1
     join: _Join = "auto"
     logins: _Logins = "off"

@@ -16,6 +16,7 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 
@@ -27,6 +28,7 @@ from dynamo.errors import DynamoError
 from dynamo.http.server.server import HttpServer
 from dynamo.logs import log_to_stderr
 from dynamo.node.node import Node
+from dynamo.node.placement.planner import Planner
 from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
 from dynamo.ports import http_port, redis_port, rpc_port
 from dynamo.resp.server import RespServer
@@ -109,7 +111,7 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
 def _certificates(settings: Settings) -> Certificates | None:
     config = settings.node
     return (
-        Certificates(config, settings.cluster.name)
+        Certificates(config, settings.cluster.name, _wall_clock(config.clock_offset_s))
         if config.certs_dir or config.http_cert
         else None
     )
@@ -242,7 +244,9 @@ async def _serving(
     clients = _client_share()
     wire = TcpWire(certificates if config.certs_dir else None, dials_tls=config.dials_with_tls)
     async with AsyncExitStack() as put_away:
-        node = await _node(settings, directory, wire)
+        planning = ThreadPoolExecutor(1, "planning")
+        put_away.callback(planning.shutdown, wait=False, cancel_futures=True)
+        node = await _node(settings, directory, wire, Planner(planning))
         put_away.push_async_callback(node.stop)
         try:
             await node.start()
@@ -254,7 +258,7 @@ async def _serving(
         if certificates is not None:
             node.statistics.add(certificates.figures())
             watching = asyncio.create_task(certificates.watch(), name="certificates")
-            put_away.callback(watching.cancel)
+            put_away.push_async_callback(_end, watching)
         api.start()
         put_away.callback(api.stop)
         http = HttpServer(api, clients)
@@ -272,7 +276,17 @@ async def _serving(
         yield node
 
 
-async def _node(settings: Settings, directory: DataDirectory, wire: TcpWire) -> Node:
+async def _end(task: asyncio.Task[None]) -> None:
+    """Cancel a task, and wait for it. If it has failed before, log why."""
+    task.cancel()
+    await asyncio.wait([task])
+    if not task.cancelled():
+        log.error("a task failed", exc_info=task.exception(), extra={"task": task.get_name()})
+
+
+async def _node(
+    settings: Settings, directory: DataDirectory, wire: TcpWire, planner: Planner
+) -> Node:
     reserve.release(directory.engine_path)
     engine = LmdbEngine(
         directory.engine_path,
@@ -292,6 +306,7 @@ async def _node(settings: Settings, directory: DataDirectory, wire: TcpWire) -> 
             wall_ms=_wall_clock(settings.node.clock_offset_s),
             stopwatch_s=time.perf_counter,
             backup=read_backup(directory.path),
+            planner=planner,
         )
     except BaseException:
         await engine.close()

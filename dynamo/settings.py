@@ -51,7 +51,7 @@ OWN: Final = (
 )
 
 # Release 0.1.0 refuses a file with one of these, so they are written only if they are set.
-_NEWER: Final = ("redis_port", "logins", "certs_dir", "peer_tls", "http_cert")
+_NEWER: Final = ("redis_port", "logins", "certs_dir", "peer_tls", "http_cert", "machine")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -101,6 +101,7 @@ class Admin:
                 rpc=str(record.rpc),
                 http=str(record.http),
                 zone=seats.get(record.node_id, record).zone,
+                machine=seats[record.node_id].machine if record.node_id in seats else "",
                 weight=seats.get(record.node_id, record).weight,
                 tokens=owned[record.node_id],
                 opinion=self._opinion(record.node_id),

@@ -57,7 +57,7 @@ def _successors(
 def _weights(ctx: click.Context, option: click.Parameter, given: Sequence[str]) -> dict[str, int]:
     pairs = _pairs(ctx, option, given)
     return {
-        node: click.IntRange(1, WEIGHT_MAX)(weight, option, ctx) for node, weight in pairs.items()
+        node: click.IntRange(0, WEIGHT_MAX)(weight, option, ctx) for node, weight in pairs.items()
     }
 
 
@@ -104,9 +104,15 @@ Examples:
     metavar="NODE=NUMBER",
     multiple=True,
     callback=_weights,
-    help="Its share relative to others.",
+    help="Its share relative to others; 0 makes it a gateway.",
 )
-@click.option("--zone", metavar="NODE=ZONE", multiple=True, callback=_pairs, help="Its new zone.")
+@click.option(
+    "--zone",
+    metavar="NODE=ZONE",
+    multiple=True,
+    callback=_pairs,
+    help="The new zone of its machine.",
+)
 @click.option(
     "--accept-loss",
     metavar="PARTITIONS",

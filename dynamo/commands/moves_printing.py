@@ -7,6 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
+from dynamo.core.reports.wording import grouped
 from dynamo.terminal import plain_console
 
 _PARTITIONS_SHOWN_MAX: Final = 12
@@ -21,6 +22,7 @@ def print_preview(preview: Preview, commit: str) -> None:
             f" if each node takes {decimal(preview.assumed_bytes_per_s)} a second"
         )
     notes = [("less safe", risk) for risk in preview.risks]
+    notes += [("note", note) for note in preview.notes]
     _print(headline, preview.nodes, [*notes, ("to do it", commit)])
 
 
@@ -75,12 +77,13 @@ def _in_state(status: MoveStatus, state: State) -> list[str]:
 
 def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
     sizes = ("replicas now", "replicas after", "data after", "free space")
-    table = table_of("node", "state", "zone", "weight", *sizes)
-    for node in nodes:
+    has_machines = any(node.machine for node in nodes)
+    table = table_of("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
+    for node in grouped(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         room = "?" if node.room_bytes is None else decimal(node.room_bytes)
-        zone = printable(node.zone)
-        table.add_row(node.node, _state(node), zone, *numbers, decimal(node.bytes_then), room)
+        names = (node.node, *[node.machine or node.node] * has_machines, _state(node), node.zone)
+        table.add_row(*map(printable, names), *numbers, decimal(node.bytes_then), room)
     console = plain_console()
     console.print(headline)
     console.print(table)

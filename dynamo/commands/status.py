@@ -19,7 +19,7 @@ from dynamo.core.reports.evidence import Tone
 from dynamo.core.reports.members import Member, Members
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
-from dynamo.core.reports.wording import listed, many
+from dynamo.core.reports.wording import grouped, listed, many
 from dynamo.errors import DynamoError
 from dynamo.terminal import plain_console
 
@@ -137,16 +137,19 @@ def _runs_twice_at(member: Member, seen: _Seen) -> list[str]:
 def _print(seen: _Seen) -> None:
     members, health = seen.members, seen.health
     console = plain_console()
-    counts = (
-        f"{many(len(members.present), 'node')}, {many(len(seen.vitals) or 1, 'answers', 'answer')}"
-    )
+    machines = {member.machine or member.node for member in members.present}
+    has_machines = any(member.machine for member in members.present)
+    counts = many(len(members.present), "node")
+    counts += f" on {many(len(machines), 'machine')}" * has_machines
+    counts += f", {many(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a node that names none cannot run at another
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
-    table = table_of("node", *_COLUMNS, "HTTP", "peer address")
-    for member in members.present:
+    table = table_of("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
+    for member in grouped(members.present):
         one = nodes.get(member.node)
         cells = (
+            *[member.machine or member.node] * has_machines,
             _state(member, one, seen),
             _UNKNOWN if one is None else str(one.partitions),
             *_figures(seen.vitals.get(member.node), seen.hint_rooms.get(member.node)),

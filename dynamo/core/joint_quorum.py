@@ -15,11 +15,12 @@ of s nodes needs the same share of them, R * s / N rounded up. Since R + W > N, 
 still have a node in common.
 """
 
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import lru_cache
 
 from dynamo.core.ids import NodeId
+from dynamo.core.machine_quorum import Confirms, MachineReadTally, MachineWriteTally
 from dynamo.core.quorum import (
     ReadQuorum,
     ReadTally,
@@ -27,6 +28,7 @@ from dynamo.core.quorum import (
     Verdict,
     WriteQuorum,
     WriteTally,
+    joined,
 )
 
 Sets = Sequence[Set[NodeId]]
@@ -71,7 +73,7 @@ class JointWriteTally(WriteTally):
     @property
     def verdict(self) -> Verdict:
         """Met if every set has its quorum, lost if one cannot have it any more."""
-        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts)])
+        return joined([super().verdict, *(tally.verdict for _, tally in self._parts)])
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
         """What the set lacks that decides."""
@@ -142,10 +144,10 @@ class JointReadTally(ReadTally):
         others = self._others()
         if others is Verdict.PENDING and self._old.may_be_not_found:
             return others
-        return _joined([self._old.verdict, others])
+        return joined([self._old.verdict, others])
 
     def _others(self) -> Verdict:
-        return _joined([super().verdict, *(tally.verdict for _, tally in self._parts[1:])])
+        return joined([super().verdict, *(tally.verdict for _, tally in self._parts[1:])])
 
     @property
     def only_not_found(self) -> bool:
@@ -165,13 +167,33 @@ class JointReadTally(ReadTally):
         return super().shortfall(before_sending=before_sending)
 
 
-def write_tally(quorum: WriteQuorum, sets: Sets) -> WriteTally:
-    """The tally of a write; `sets` is empty if the partition does not move."""
+class _JointMachineWriteTally(MachineWriteTally, JointWriteTally):
+    """Counts machines, and the nodes of both sets."""
+
+
+class _JointMachineReadTally(MachineReadTally, JointReadTally):
+    """Counts machines, and the nodes of both sets."""
+
+
+def write_tally(
+    quorum: WriteQuorum, sets: Sets, machines: Mapping[NodeId, str] | None = None
+) -> WriteTally:
+    """The tally of a write; `sets` and `machines` are those of its preference list."""
+    if machines and quorum.node_confirms > 1:
+        tally = _JointMachineWriteTally(quorum, sets) if sets else MachineWriteTally(quorum)
+        tally.confirms = Confirms(quorum.node_confirms, machines)
+        return tally
     return JointWriteTally(quorum, sets) if sets else WriteTally(quorum)
 
 
-def read_tally(quorum: ReadQuorum, sets: Sets) -> ReadTally:
-    """The tally of a read; `sets` is empty if the partition does not move."""
+def read_tally(
+    quorum: ReadQuorum, sets: Sets, machines: Mapping[NodeId, str] | None = None
+) -> ReadTally:
+    """The tally of a read; `sets` and `machines` are those of its preference list."""
+    if machines and quorum.node_confirms > 1:
+        tally = _JointMachineReadTally(quorum, sets) if sets else MachineReadTally(quorum)
+        tally.confirms = Confirms(quorum.node_confirms, machines)
+        return tally
     return JointReadTally(quorum, sets) if sets else ReadTally(quorum)
 
 
@@ -184,12 +206,6 @@ def _counted(
         return [(nodes, len(nodes)) for nodes in sets]
     reached: list[Set[str]] = [nodes for nodes in sets if nodes & places] or [places]
     return [(nodes, len(nodes & places)) for nodes in reached]
-
-
-def _joined(verdicts: list[Verdict]) -> Verdict:
-    if Verdict.LOST in verdicts:
-        return Verdict.LOST
-    return Verdict.PENDING if Verdict.PENDING in verdicts else Verdict.MET
 
 
 @lru_cache

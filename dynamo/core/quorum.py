@@ -9,7 +9,7 @@ counts as one depends on the request.
 """
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -24,6 +24,13 @@ class Verdict(enum.Enum):
     PENDING = "pending"
     MET = "met"
     LOST = "lost"
+
+
+def joined(verdicts: Collection[Verdict]) -> Verdict:
+    """The verdict of a request that has to meet all of several requirements."""
+    if Verdict.LOST in verdicts:
+        return Verdict.LOST
+    return Verdict.PENDING if Verdict.PENDING in verdicts else Verdict.MET
 
 
 class Conflicts(enum.IntEnum):
@@ -49,8 +56,8 @@ class WriteQuorum:
         pw: primaries that must have stored it.
         dw: nodes that must have it on disk. Replicas acknowledge only durable writes, so the same
             replies count for `w` and `dw`.
-        node_confirms: distinct physical nodes that must have stored it. Two copies of a key are
-            never on one node, so the same replies count again.
+        node_confirms: distinct machines that must have stored it. Where each has one node, the same
+            replies count again; otherwise see `machine_quorum.py`.
         sloppy: stand-ins may replace unreachable primaries.
     """
 
@@ -75,7 +82,7 @@ class ReadQuorum:
         n: replicas of the key.
         r: nodes that must answer.
         pr: primaries among them.
-        node_confirms: distinct physical nodes that must answer.
+        node_confirms: distinct machines that must answer.
         basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
         notfound_ok: "not found" counts as an answer.
         sloppy: stand-ins may replace unreachable primaries.
@@ -107,7 +114,7 @@ class _Tally:
     """Counts the nodes that have not answered yet.
 
     `place` is the primary whose place the node takes: itself, or the one that it stands in for.
-    Only the tallies of partitions that move use it (`core/joint_quorum.py`).
+    Only those of `core/joint_quorum.py` and `core/machine_quorum.py` use it.
     """
 
     __slots__ = ("_waiting", "_waiting_primary")
@@ -159,6 +166,10 @@ class WriteTally(_Tally):
         self._quorum = quorum
         self._acks_primary = 0
         self.acks = 0
+
+    def replaced(self, place: str, stand_in: str) -> None:
+        """A stand-in was asked instead of the node in a place, whose failure is reported next."""
+        self.asked(primary=False, place=place)
 
     def stored(self, *, primary: bool, place: str = "") -> None:
         """A node has the write on disk."""

@@ -45,6 +45,7 @@ from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.node.peers.links import Links
 from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.placement.planner import Planner
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
 from dynamo.node.reports.own import OwnReports
@@ -123,6 +124,7 @@ class Assembly(ABC):
         frame_bytes_max: int,
         level_max: int,
         backup: Backup | None,
+        planner: Planner,
     ) -> None:
         config = with_safe_timeout(config, cluster)
         self._loop = asyncio.get_running_loop()
@@ -184,7 +186,7 @@ class Assembly(ABC):
         )
         self._versions = self._make_version_generator()
         self.maintenance = self._make_maintenance()
-        self.elasticity = self._make_elasticity(publisher)
+        self.elasticity = self._make_elasticity(publisher, planner)
         self._leaving = self.elasticity.leaving
         self.plans = self.elasticity.plans
         self._joining = self._make_joining()
@@ -331,7 +333,7 @@ class Assembly(ABC):
         """How long the previous process with this node's name may still seem to run."""
         return 3 * self.links.instances.silence_s
 
-    def _make_elasticity(self, publisher: Publisher) -> Elasticity:
+    def _make_elasticity(self, publisher: Publisher, planner: Planner) -> Elasticity:
         return Elasticity(
             self.view,
             self._engine,
@@ -348,6 +350,7 @@ class Assembly(ABC):
             take_writes=self.replica.take_writes,
             has_witnesses=lambda: self.witnesses.are_enough,
             on_founding=self.upgrade.found,
+            planner=planner,
         )
 
     def _make_restore(self, backup: Backup | None) -> Restore:

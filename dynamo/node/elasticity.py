@@ -7,9 +7,11 @@ surveys, proposer    how far everybody is; the vote
 copying, leaving     this node's own part in a move
 """
 
+import logging
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from dynamo.config import NodeConfig
@@ -23,6 +25,7 @@ from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.part import Part
 from dynamo.node.placement.leaving import Leaving
+from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.plans import Plans
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.steering import Steering
@@ -35,6 +38,8 @@ from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.refilling import Refilling
 from dynamo.storage.engine import Engine
+
+log = logging.getLogger(__name__)
 
 FOUNDING_TRIES: Final = 20
 """How often the founder asks for nodes that are not ready, before it begins without them."""
@@ -69,16 +74,19 @@ class Elasticity:
         requests_at_work: Callable[[], int],
         take_writes: Callable[[bool], None],
         has_witnesses: Callable[[], bool],
-        on_founding: Callable[[int], Awaitable[None]],
+        on_founding: Callable[[int, bool], Awaitable[None]],
+        planner: Planner,
     ) -> None:
         self._view = view
         self._engine = engine
         self._refill = stores.refill
         self._publisher = publisher
         self._wall_ms = wall_ms
-        self._config = config
         self._on_founding = on_founding
         self._founding_tries = 0
+        self._planner = planner
+        state = SeatState.WAITS if config.join == "ask" else SeatState.STAYS
+        self._seat = Seat(config.weight, config.zone, state=state, machine=config.machine)
         pacer, pulling, timeout_s = maintenance.pacer, maintenance.pulling, config.replica_timeout_s
         self.voter = Voter(
             view,
@@ -103,8 +111,10 @@ class Elasticity:
         )
         self.surveys = Surveys(view, send, self._progress)
         proposer = Proposer(view, self.voter, send, publisher, rng)
-        self.plans = Plans(view, self.surveys, proposer, config.wave_bytes_max)
-        self._steering = Steering(view, self.surveys, proposer, clock_s, config.wave_bytes_max)
+        self.plans = Plans(view, self.surveys, proposer, planner, config.wave_bytes_max)
+        self._steering = Steering(
+            view, self.surveys, proposer, planner, clock_s, config.wave_bytes_max
+        )
         self._orphans = maintenance.orphans
         self.parts: list[Part] = [
             self.voter,
@@ -122,13 +132,20 @@ class Elasticity:
             ),
         ]
 
+    @property
+    def _awaits_level(self) -> bool:
+        """Whether the settings ask for a seat that older programs could not read."""
+        return self._view.level < self._seat.level
+
     def _progress(self) -> Progress:
         self.voter.store_id()
-        config, copying, size = self._config, self.copying, self._engine.size
-        state = SeatState.WAITS if config.join == "ask" else SeatState.STAYS
+        seat, copying, size = self._seat, self.copying, self._engine.size
+        if self._awaits_level:
+            seat = Seat(max(seat.weight, 1), seat.zone, state=SeatState.WAITS)
         return Progress(
             epoch=self._view.ring.epoch,
-            seat=Seat(config.weight, config.zone, self.voter.id, state),
+            seat=seat._replace(voter=self.voter.id),
+            awaits_level=self._awaits_level,
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied),
             copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
@@ -146,6 +163,9 @@ class Elasticity:
         """Why this node's part in a change does not get on; "" if nothing has failed."""
         if self.leaving.is_dismissed:
             return self._orphans.obstacle or self.leaving.obstacle
+        if self._awaits_level and self._view.me not in self._view.ring.nodes:
+            setting = "machine" if self._seat.machine else "weight of 0"
+            return f"needs level {self._seat.level} for its {setting}: run `dynamo cluster upgrade`"
         return self.copying.obstacle or self._steering.obstacle
 
     async def found(self) -> None:
@@ -156,18 +176,32 @@ class Elasticity:
         view, told = self._view, await self.surveys.ask_all()
         if view.ring.placement or view.facts.get(NAME) or any(said.epoch for said in told.values()):
             return
+        ready = {node: said for node, said in told.items() if said.seat.voter or node == view.me}
+        self._founding_tries += 1
+        is_late = self._founding_tries > FOUNDING_TRIES
+        is_complete = self.voter.id and view.peers() <= ready.keys()
+        if view.me not in ready or not (is_complete or is_late):
+            return
+        born_ms = max(self._wall_ms(), 1)
+        awaiting = {node for node, said in ready.items() if said.awaits_level}
+        await self._on_founding(born_ms, bool(awaiting))
         members = {
             node: said.seat._replace(state=SeatState.STAYS)
-            for node, said in told.items()
-            if said.seat.voter or node == view.me
+            for node, said in ready.items()
+            if node not in awaiting
         }
-        self._founding_tries += 1
-        is_complete = self.voter.id and view.peers() <= members.keys()
-        if view.me in members and (is_complete or self._founding_tries > FOUNDING_TRIES):
-            born_ms = max(self._wall_ms(), 1)
-            await self._on_founding(born_ms)
-            if view.ring.placement or view.facts.get(NAME):
-                return
-            placement = founded(members, view.ring.partitions, view.n_vals.now, born_ms)
+        # Once they know of the level, the nodes that await it tell their whole seats.
+        if awaiting and not is_late:
+            return
+        if view.me in awaiting or not any(seat.has_share for seat in members.values()):
+            if self._founding_tries == FOUNDING_TRIES + 1:
+                log.warning(
+                    "a cluster with machines or gateways is not founded before all its nodes know"
+                    " level 2, and one has a weight above 0"
+                )
+            return
+        deal = partial(founded, members, view.ring.partitions, view.n_vals.now, born_ms)
+        placement = await self._planner.run(deal)
+        if not (view.ring.placement or view.facts.get(NAME)):
             with suppress(OutcomeUnknown):
                 await self._publisher.publish(placement.to_fact(), peers_max=FACTS_MAX)

@@ -21,6 +21,7 @@ from dynamo.errors import (
 )
 from dynamo.node.assembly import Assembly
 from dynamo.node.membership.copies import check_old_address, forget_originals
+from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.wire import Wire
@@ -57,6 +58,7 @@ class Node(Assembly):
         frame_bytes_max: int = FRAME_BYTES_MAX,
         level_max: int = LEVEL_MAX,
         backup: Backup | None = None,
+        planner: Planner | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -75,6 +77,7 @@ class Node(Assembly):
                 Simulations use a small one, so that small values count as large.
             level_max: the highest level that it knows. Simulations lower it for an older program.
             backup: the one that the disk began as, if any.
+            planner: computes placements; None to do that on the event loop.
 
         Raises:
             ConfigError: a bucket property in the settings is wrong.
@@ -94,6 +97,7 @@ class Node(Assembly):
             frame_bytes_max=frame_bytes_max,
             level_max=level_max,
             backup=backup,
+            planner=planner or Planner(),
         )
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None

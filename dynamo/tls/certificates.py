@@ -9,8 +9,7 @@ import asyncio
 import logging
 import math
 import ssl
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -54,7 +53,7 @@ class Certificates:
         contexts: for the next connection.
     """
 
-    def __init__(self, config: NodeConfig, cluster: str) -> None:
+    def __init__(self, config: NodeConfig, cluster: str, wall_ms: Callable[[], int]) -> None:
         """Read the files that `certs_dir` and `http_cert` name; at least one is set.
 
         Raises:
@@ -63,17 +62,23 @@ class Certificates:
         self._directory = Path(config.certs_dir) if config.certs_dir else None
         self._for_clients = Path(config.http_cert) if config.http_cert else None
         self._uri = node_uri(cluster, config.node_id)
+        self._wall_ms = wall_ms
         self._seen = self._stamps()
         self.contexts = self._read()
         self._are_files_refused = False
         self._warned_at_s = -math.inf
+
+    @property
+    def left_s(self) -> float:
+        """The time until the certificate in `certs_dir` expires; infinite without one."""
+        return self.contexts.expires_at_s - self._wall_ms() / 1000
 
     def figures(self) -> Sequence[Figure]:
         """For `/stats` and `/metrics`."""
         expiry = Gauge(
             "certificate_expires_seconds",
             "time until the node's certificate expires",
-            lambda: round(self.contexts.expires_at_s - time.time()),
+            lambda: round(self.left_s),
         )
         refused = Gauge(
             "certificate_files_refused",
@@ -100,8 +105,7 @@ class Certificates:
                 if stamps != self._seen:
                     log.error("the old certificates stay in use", extra={"reason": str(error)})
             self._seen = stamps
-        now_s = time.time()
-        left_s = self.contexts.expires_at_s - now_s
+        now_s, left_s = self._wall_ms() / 1000, self.left_s
         if left_s < WARNING_S and now_s - self._warned_at_s >= 86_400:
             self._warned_at_s = now_s
             log.warning(

@@ -132,7 +132,7 @@ def test_bucket_types_are_kept_as_they_are(file: Write) -> None:
         'http_port = "8098"',
         "http_port = true",
         "http_port = 80.5",
-        "weight = 0",
+        "weight = -1",
         "suspect_phi = nan",
         "gossip_interval_s = inf",
         "heartbeat_interval_s = 0",
@@ -304,8 +304,8 @@ def test_shared_settings_may_be_empty(file: Write) -> None:
 
 
 def test_shared_settings_are_checked_as_others_are(file: Write) -> None:
-    path = file("[node]\nweight = 0")
-    with pytest.raises(ConfigError, match=r"\[node\] weight is 0"):
+    path = file("[node]\nweight = -1")
+    with pytest.raises(ConfigError, match=r"\[node\] weight is -1"):
         load_shared(path)
 
 

@@ -8,6 +8,7 @@ changes no record (Dynamo 4.8.1: joining and leaving are explicit).
     JOINING --(taken in)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
 
 State, weight and zone repeat what the placement says (`placement.py`); only that places keys.
+Records are sent at every level, so they name no machine, and a gateway's has the weight 1.
 """
 
 import enum

@@ -41,6 +41,7 @@ import msgspec
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
+from dynamo.core.cluster.zones import Site, sites_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import CodecError
@@ -51,6 +52,9 @@ NAME: Final = PLACEMENT + b"ing"
 EPOCH_MAX: Final = 2**47
 WEIGHT_MAX: Final = 1000
 ZONE_CHARS_MAX: Final = 64
+
+SEAT_LEVEL: Final = 2
+"""From this level on, a seat may name a machine or have a weight of 0."""
 
 _BORN_MS_MAX: Final = 2**63
 
@@ -80,16 +84,32 @@ class Seat(NamedTuple):
     """What the placement knows of a member.
 
     Attributes:
-        weight: its share of the load relative to others.
+        weight: its share of the load relative to others; 0 for a gateway, which holds nothing.
         zone: nodes of one zone may fail together.
         voter: identifies the disk that has its votes (`node/placement/voter.py`); b"" if unknown.
         state: what is to become of it.
+        machine: nodes of one machine fail together (`zones.py`).
     """
 
-    weight: Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)] = 1
+    weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] = 1
     zone: str = ""
     voter: Annotated[bytes, msgspec.Meta(max_length=16)] = b""
     state: SeatState = SeatState.STAYS
+    machine: Annotated[str, msgspec.Meta(max_length=64)] = ""
+
+    @property
+    def has_share(self) -> bool:
+        """Whether it is among the members that the partitions are dealt to."""
+        return self.state is SeatState.STAYS and self.weight > 0
+
+    @property
+    def level(self) -> int:
+        """The lowest level of a cluster that can have this seat."""
+        return SEAT_LEVEL if self.machine or not self.weight else 1
+
+    def packed(self) -> tuple[object, ...]:
+        """Its fields for msgpack. Release 0.1.0 refuses a fifth, so an empty one is left out."""
+        return self if self.machine else self[:-1]
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -146,7 +166,18 @@ class Placement:
     @cached_property
     def staying(self) -> frozenset[NodeId]:
         """The members among which the partitions are shared."""
-        return frozenset(n for n, seat in self.members.items() if seat.state is SeatState.STAYS)
+        return frozenset(n for n, seat in self.members.items() if seat.has_share)
+
+    @cached_property
+    def sites(self) -> Mapping[NodeId, Site]:
+        """The zone and the machine of each member."""
+        return sites_of(self.members)
+
+    @cached_property
+    def machines(self) -> Mapping[NodeId, str]:
+        """The machine of each member; empty if no two members share one."""
+        machines = {node: site.machine for node, site in self.sites.items()}
+        return machines if len({*machines.values()}) < len(machines) else {}
 
     @cached_property
     def gone(self) -> frozenset[NodeId]:
@@ -215,8 +246,9 @@ class Placement:
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
         # Facts are compared by their bytes, and those of format 5 end before `queued`.
-        fields = msgspec.structs.astuple(body)[: None if self.queued else -1]
-        return Fact(NAME, version, msgspec.msgpack.encode(fields))
+        fields = msgspec.structs.astuple(body)[1 : None if self.queued else -1]
+        seats = [(node, seat.packed()) for node, seat in body.members]
+        return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
 
 
 def first(

@@ -4,8 +4,8 @@ The key space is a circle of Q equal partitions, the unit of placement, transfer
 (Dynamo 6.2, strategy 3). Who holds them is agreed upon (`placement.py`); a ring looks it up.
 """
 
-from collections.abc import Container, Mapping, Sequence, Set
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -13,7 +13,7 @@ from mmh3 import hash64
 
 from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
-from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.cluster.zones import spread
 from dynamo.core.ids import NodeId
 from dynamo.errors import ConfigError
 
@@ -47,6 +47,7 @@ class PreferenceList:
         sets: while the partition moves, its old and its new replicas (`joint_quorum.py`).
         stand_ins: the other nodes, best first.
         slots: the result of `slots_among` if all primaries are reachable.
+        machines: of each node; empty if no two nodes share one.
     """
 
     primaries: tuple[NodeId, ...]
@@ -54,21 +55,33 @@ class PreferenceList:
     sets: tuple[Set[NodeId], ...] = ()
     stand_ins: tuple[NodeId, ...]
     slots: tuple[Slot, ...]
+    machines: Mapping[NodeId, str] = field(default_factory=dict, compare=False)
 
     def slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
         """The slots for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
 
-        The next reachable stand-in replaces each unreachable primary. If none is left, the primary
+        The best reachable stand-in replaces each unreachable primary. If none is left, the primary
         has no slot.
         """
-        stand_ins = filter(reachable.__contains__, self.stand_ins)
+        busy = [node for node in self.primaries if node in reachable]
         slots: list[Slot] = []
         for slot in self.slots:
             if slot.node in reachable:
                 slots.append(slot)
-            elif (stand_in := next(stand_ins, None)) is not None:
+                continue
+            free = (node for node in self.stand_ins if node in reachable and node not in busy)
+            if (stand_in := self.best_stand_in(free, busy)) is not None:
                 slots.append(Slot(stand_in, slot.node))
+                busy.append(stand_in)
         return tuple(slots)
+
+    def best_stand_in(self, free: Iterable[NodeId], busy: Iterable[NodeId]) -> NodeId | None:
+        """The first of the `free` nodes among those whose machines have the fewest `busy` ones."""
+        machines = self.machines
+        if not machines:
+            return next(iter(free), None)
+        taken = [machines[node] for node in busy]
+        return min(free, key=lambda node: taken.count(machines[node]), default=None)
 
 
 class Route(NamedTuple):
@@ -196,6 +209,7 @@ class Ring:
             sets=() if is_settled else (frozenset(old), frozenset(new)),
             stand_ins=nodes[len(primaries) :],
             slots=tuple(Slot(node) for node in primaries),
+            machines=placement.machines,
         )
 
     def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:
@@ -203,7 +217,7 @@ class Ring:
         staying = self._staying
         start = (partition * _SPREAD >> 7) % max(len(staying), 1)
         walk = [*dict.fromkeys((*listed, *staying[start:], *staying[:start]))]
-        return [*listed, *spread_over_zones(walk, lambda node: placement.members[node].zone)]
+        return [*listed, *spread(walk, placement.sites.__getitem__)]
 
 
 @lru_cache(maxsize=2)  # the nodes of a simulation share them

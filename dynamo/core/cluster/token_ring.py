@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.cluster.placement import Placement, Replicas, Seat, first
-from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
 
@@ -27,13 +27,13 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
             owners.setdefault(token, member.node_id)  # of two claims, that of the lower id counts
     if not owners:
         return None
-    zones = {member.node_id: member.zone for member in members}
+    seats = {member.node_id: Seat(member.weight, member.zone) for member in members}
+    sites = sites_of(seats)
     tokens = sorted(owners)
     replicas: list[Replicas] = []
     for place, token in enumerate(tokens):
         walk = dict.fromkeys(owners[other] for other in tokens[place:] + tokens[:place])
-        preferred = tuple(spread_over_zones(list(walk), zones.__getitem__)[:N_MAX])
+        preferred = tuple(spread(list(walk), sites.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))
-    seats = {member.node_id: Seat(member.weight, member.zone) for member in members}
     return first(seats, replicas, born_ms=0)

@@ -1,20 +1,137 @@
-"""Zones: nodes of one zone may fail together, so the replicas of a key are spread over them."""
+"""Failure domains: the nodes of a machine fail together, and the machines of a zone may.
 
-from collections.abc import Callable, Hashable, Sequence
-from typing import TypeVar
+One rule spreads the replicas of a key over both. They are taken in *rounds*, and each round takes
+one of every domain that has one left. The rule is applied to machines first, and to the zones of
+each such round then. So no machine gets a second replica while another has none.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol, TypeVar
+
+from dynamo.core.ids import NodeId
 
 _Node = TypeVar("_Node")
 
 
-def spread_over_zones(walk: Sequence[_Node], zone_of: Callable[[_Node], Hashable]) -> list[_Node]:
-    """Reorder the nodes of a walk so that its first nodes are in as many zones as possible.
+class Site(NamedTuple):
+    """The failure domains of a node."""
 
-    First comes the nearest node of every zone, then the second nearest of every zone, and so on.
-    The nodes of each such round keep the order of the walk.
+    zone: str
+    machine: str
+
+
+class Located(Protocol):
+    """A member with the zone and the machine that it names; either may be empty."""
+
+    @property
+    def zone(self) -> str: ...
+
+    @property
+    def machine(self) -> str: ...
+
+
+def sites_of(members: Mapping[NodeId, Located]) -> dict[NodeId, Site]:
+    """The site of each member, in the order of their ids.
+
+    A node that names no machine is on the one with its own name. A machine is in the zone of its
+    node with the lowest id.
     """
+    sites: dict[NodeId, Site] = {}
+    by_machine: dict[str, Site] = {}
+    for node in sorted(members):
+        machine = members[node].machine or node
+        sites[node] = by_machine.setdefault(machine, Site(members[node].zone, machine))
+    return sites
+
+
+def spread(walk: Sequence[_Node], site_of: Callable[[_Node], Site]) -> list[_Node]:
+    """Reorder a walk so that its first nodes are on as many machines and zones as possible.
+
+    The nodes of each round keep the order of the walk.
+    """
+    machine_rounds = _rounds(map(site_of, walk))
+    zones = [site_of(node).zone for node in walk]
+    zone_rounds = _rounds(zip(machine_rounds, zones, strict=True))
+    order = sorted(zip(machine_rounds, zone_rounds, range(len(walk)), strict=True))
+    return [walk[place] for _, _, place in order]
+
+
+def _rounds(domains: Iterable[Hashable]) -> list[int]:
+    """For each domain in a series, how often it has come so far."""
     met: dict[Hashable, int] = {}
-    rounds: dict[_Node, int] = {}
-    for node in walk:
-        zone = zone_of(node)
-        rounds[node] = met[zone] = met.get(zone, 0) + 1
-    return sorted(walk, key=rounds.__getitem__)
+    rounds = []
+    for domain in domains:
+        met[domain] = met.get(domain, 0) + 1
+        rounds.append(met[domain])
+    return rounds
+
+
+class Rounds(NamedTuple):
+    """How many copies of a partition `spread` gives to the domains of one level.
+
+    Attributes:
+        most: the most copies in one domain.
+        last: how many domains may hold that many; the others hold at most one less.
+    """
+
+    most: int
+    last: int
+
+    @classmethod
+    def of(cls, sizes: Sequence[int], copies: int) -> "Rounds":
+        """The rounds for this many copies, in domains that have so many places."""
+        assert 0 < copies <= sum(sizes), f"{copies} copies in {sum(sizes)} places"
+        most = 1
+        while copies > (domains := sum(size >= most for size in sizes)):
+            copies -= domains
+            most += 1
+        return cls(most, copies)
+
+    def bounds(self, size: int) -> tuple[int, int]:
+        """The fewest and the most copies in a domain with so many places."""
+        return min(size, self.most - 1), min(size, self.most)
+
+    def has_room(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
+        """Whether a domain may get a copy besides those in the domains `taken`."""
+        if self.most == 1:
+            return len(taken) < self.last and domain not in taken
+        room = self.most if len(self.full(taken)) < self.last else self.most - 1
+        return taken.count(domain) < room
+
+    def full(self, taken: Sequence[_Node]) -> list[_Node]:
+        """The domains among `taken` that have a copy of the last round."""
+        return [domain for domain in set(taken) if taken.count(domain) == self.most]
+
+
+class SpreadRule:
+    """The sets of nodes with which `spread` can begin.
+
+    Attributes:
+        machines: the rounds over machines.
+        zones: how the last of these rounds is spread over zones.
+    """
+
+    def __init__(self, sites: Iterable[Site], copies: int) -> None:
+        """The rule for this many copies on nodes with these sites, at most one for each node."""
+        sizes = Counter(sites)
+        self.machines = Rounds.of([*sizes.values()], copies)
+        self._in_last_round = Counter(
+            site.zone for site, size in sizes.items() if size >= self.machines.most
+        )
+        self.zones = Rounds.of([*self._in_last_round.values()], self.machines.last)
+
+    def last_round_of(self, zone: str) -> tuple[int, int]:
+        """The fewest and the most copies that a zone gets in the last round over machines."""
+        return self.zones.bounds(self._in_last_round[zone])
+
+    def has_room(self, site: Site, taken: Sequence[Site]) -> bool:
+        """Whether a site may get a copy besides those at the sites `taken`."""
+        machines = self.machines
+        if not machines.has_room(site, taken):
+            return False
+        if machines.most > 1:
+            if taken.count(site) < machines.most - 1:
+                return True
+            taken = machines.full(taken)
+        return self.zones.has_room(site.zone, [other.zone for other in taken])

@@ -1,93 +1,84 @@
 """Balancing: the fair load of each node, and takeovers that bring the loads there.
 
-Nodes and zones are numbers here. A row is the list of nodes that hold one partition.
+Nodes are numbers here. A row is the list of nodes that hold one partition.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from math import ceil, floor
 from operator import gt, lt
 from typing import NamedTuple
 
-from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.cluster.zones import Site, SpreadRule, spread
 
 _ROUNDING = 1e-6
 """A share this close to a whole number is that number."""
 
 
-class ZoneRule(NamedTuple):
-    """How the copies of one partition spread over zones, as `spread_over_zones` does it.
-
-    Each round takes one node of every zone that has one left. The last round may be incomplete.
+class _Domain(NamedTuple):
+    """The cluster, a zone, a machine or a node, with the bounds of its load.
 
     Attributes:
-        rounds: the most copies in one zone.
-        last: how many zones may hold that many; the others hold at most one less.
+        parts: the domains in it; a node has none.
+        node: its number, if it is one.
+        weight: of that node.
     """
 
-    rounds: int
-    last: int
+    least: int
+    most: int
+    parts: Sequence["_Domain"] = ()
+    node: int = 0
+    weight: int = 0
 
-    @classmethod
-    def of(cls, zone_sizes: Sequence[int], copies: int) -> "ZoneRule":
-        """The rule for this many copies, at most one for each node."""
-        assert 0 < copies <= sum(zone_sizes), f"{copies} copies on {sum(zone_sizes)} nodes"
-        rounds = 1
-        while copies > (zones := sum(size >= rounds for size in zone_sizes)):
-            copies -= zones
-            rounds += 1
-        return cls(rounds, copies)
+    def load(self, rate: float) -> float:
+        """What it holds if each unit of weight gets `rate`, as far as the bounds allow."""
+        wanted = self._load_of_parts(rate) if self.parts else rate * self.weight
+        return min(max(wanted, self.least), self.most)
 
-    def room(self, zones: Sequence[int]) -> int:
-        """A zone may get one more copy if it holds fewer than this.
+    def _load_of_parts(self, rate: float) -> float:
+        return sum([part.load(rate) for part in self.parts])
 
-        Args:
-            zones: the zones of the copies so far.
-        """
-        if self.rounds == 1:
-            return int(len(zones) < self.last)
-        full = sum(zones.count(zone) == self.rounds for zone in set(zones))
-        return self.rounds if full < self.last else self.rounds - 1
+    def shares(self, load: float, rate_max: int) -> Iterator[tuple[int, float]]:
+        """Each of its nodes, with its part of a load."""
+        if not self.parts:
+            yield self.node, load
+            return
+        rate = _solve(self._load_of_parts, load, rate_max)
+        for part in self.parts:
+            yield from part.shares(part.load(rate), rate_max)
 
 
 def fair_shares(
-    weights: Sequence[int], zones: Sequence[int], partitions: int, copies: int
+    weights: Sequence[int], sites: Sequence[Site], partitions: int, copies: int
 ) -> list[float]:
     """The number of partitions that each node should hold.
 
-    Proportional to the weights as far as possible: no node holds a partition twice, and a zone
-    holds as many copies as `ZoneRule` demands. Whole numbers next to these shares can always be
-    dealt.
+    Proportional to the weights as far as possible: no node holds a partition twice, and machines
+    and zones hold as many copies as `SpreadRule` demands. Whole numbers next to these shares can
+    always be dealt.
 
     Args:
         weights: one for each node, at least 1.
-        zones: the number of each node's zone, from 0.
+        sites: one for each node.
         partitions: Q.
         copies: of each partition, at most one for each node.
     """
-    by_zone: list[list[int]] = [[] for _ in range(max(zones) + 1)]
-    for weight, zone in zip(weights, zones, strict=True):
-        by_zone[zone].append(weight)
-    rounds = ZoneRule.of([len(zone) for zone in by_zone], copies).rounds
-
-    def load(zone: list[int], rate: float) -> float:
-        return sum([min(partitions, rate * weight) for weight in zone])
-
-    def load_by_rule(zone: list[int], rate: float) -> float:
-        least, most = min(len(zone), rounds - 1), min(len(zone), rounds)
-        return min(max(load(zone, rate), partitions * least), partitions * most)
-
+    rule = SpreadRule(sites, copies)
+    nodes: dict[Site, list[_Domain]] = {}
+    for node, (weight, site) in enumerate(zip(weights, sites, strict=True)):
+        nodes.setdefault(site, []).append(_Domain(0, partitions, node=node, weight=weight))
+    machines: dict[str, list[_Domain]] = {}
+    for site, parts in nodes.items():
+        least, most = (partitions * bound for bound in rule.machines.bounds(len(parts)))
+        machine = parts[0] if len(parts) == 1 else _Domain(0, 0, parts)
+        machines.setdefault(site.zone, []).append(machine._replace(least=least, most=most))
+    zones = []
+    for zone, parts in sorted(machines.items()):
+        earlier = sum(machine.least for machine in parts)
+        least, most = (earlier + partitions * bound for bound in rule.last_round_of(zone))
+        zones.append(_Domain(least, most, parts))
     # At a rate of Q the lightest node holds everything.
-    rate = _solve(
-        lambda rate: sum([load_by_rule(zone, rate) for zone in by_zone]),
-        partitions * copies,
-        partitions,
-    )
-    rates = [_solve(partial(load, zone), load_by_rule(zone, rate), partitions) for zone in by_zone]
-    return [
-        min(partitions, rates[zone] * weight) for weight, zone in zip(weights, zones, strict=True)
-    ]
+    total = partitions * copies
+    return [share for _, share in sorted(_Domain(total, total, zones).shares(total, partitions))]
 
 
 def _solve(rising: Callable[[float], float], value: float, most: float) -> float:
@@ -116,25 +107,25 @@ class Prefix:
     """
 
     def __init__(
-        self, rows: list[list[int]], weights: Sequence[int], zones: Sequence[int], k: int
+        self, rows: list[list[int]], weights: Sequence[int], sites: Sequence[Site], k: int
     ) -> None:
         self.rows = rows
         self.k = k
         self.nobody = len(weights)
-        self.shares = fair_shares(weights, zones, len(rows), k)
+        self.shares = fair_shares(weights, sites, len(rows), k)
         self.least = [*(floor(share + _ROUNDING) for share in self.shares), 0]
         self.most = [*(ceil(share - _ROUNDING) for share in self.shares), 0]
         self.loads = [0] * (self.nobody + 1)
         for row in rows:
             for node in row[:k]:
                 self.loads[node] += 1
-        self._zones = zones
-        self._rule = ZoneRule.of([*Counter(zones).values()], k)
+        self._sites = sites
+        self._rule = SpreadRule(sites, k)
 
     def fits(self, node: int, others: Sequence[int]) -> bool:
         """Whether `node` may be in a row beside these nodes."""
-        zones = [self._zones[other] for other in others]
-        return node not in others and zones.count(self._zones[node]) < self._rule.room(zones)
+        sites = self._sites
+        return node not in others and self._rule.has_room(sites[node], [sites[n] for n in others])
 
     def may_take(self, taker: int, partition: int, holder: int) -> bool:
         """Whether `taker` may replace `holder` among the first k."""
@@ -150,7 +141,7 @@ class Prefix:
         if taker in row:
             row[row.index(taker)] = holder
             row[place] = taker
-            row[: self.k] = spread_over_zones(row[: self.k], self._zones.__getitem__)
+            row[: self.k] = spread(row[: self.k], self._sites.__getitem__)
         else:
             row[place] = taker
         self.loads[holder] -= 1

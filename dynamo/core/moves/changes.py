@@ -13,9 +13,10 @@ from dynamo.core.cluster.placement import (
     Seat,
     SeatState,
 )
+from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
-from dynamo.core.moves.due import with_enough_staying
+from dynamo.core.moves.due import crowds_a_machine, with_enough_staying
 from dynamo.core.moves.report import shares_of, without_live_copy
 from dynamo.core.moves.survey import Survey
 from dynamo.errors import BadRequest
@@ -30,8 +31,8 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         replace: by member, the node that takes its places. The member leaves if it answers, and is
             dead otherwise.
         dead: members that will not return.
-        weight: new shares of the load, relative to others.
-        zone: new zones.
+        weight: new shares of the load, relative to others; 0 makes a gateway.
+        zone: new zones, each for all nodes of that node's machine.
         accept_loss: the number of partitions in which keys have all their replicas on dead members.
     """
 
@@ -65,8 +66,8 @@ def planned(changes: Changes, survey: Survey) -> Placement:
             f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
         )
     members = _members_after(changes, survey, dead)
-    if _only_replaces(changes, placement, members):
-        wanted = transitions.with_successors(placement.wanted, changes.replace)
+    wanted = transitions.with_successors(placement.wanted, changes.replace)
+    if _only_replaces(changes, placement, members) and not crowds_a_machine(wanted, members):
         after = transitions.moved(placement, members, wanted)
     else:
         after = transitions.dealt(placement, members, changes.replace)
@@ -108,6 +109,8 @@ def _check_names(changes: Changes, survey: Survey) -> None:
     for node in coming:
         if node not in survey.told or not survey.told[node].seat.voter:
             raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
+        if survey.told[node].awaits_level and node not in survey.placement.nodes:
+            raise BadRequest(f"{node} {survey.told[node].obstacle}")
     members = survey.members
     for node in (*going, *changes.weight, *changes.zone):
         if node not in coming and (node not in members or members[node].state is SeatState.GONE):
@@ -128,16 +131,20 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
         state = SeatState.GONE if node in dead else SeatState.LEAVES
         members[node] = members[node]._replace(state=state)
     for node, weight in changes.weight.items():
-        if not 0 < weight <= WEIGHT_MAX:
-            raise BadRequest(f"the weight of {node} must be 1 to {WEIGHT_MAX}, got {weight!s:.20}")
+        if not 0 <= weight <= WEIGHT_MAX:
+            raise BadRequest(f"the weight of {node} must be 0 to {WEIGHT_MAX}, got {weight!s:.20}")
         members[node] = members[node]._replace(weight=weight)
+    sites = sites_of(members)
     for node, zone in changes.zone.items():
         if len(zone) > ZONE_CHARS_MAX:
             raise BadRequest(f"a zone has at most {ZONE_CHARS_MAX} characters, got {len(zone)}")
-        members[node] = members[node]._replace(zone=zone)
+        for mate in [other for other in members if sites[other] == sites[node]]:
+            if changes.zone.get(mate, zone) != zone:
+                raise BadRequest(f"{node} and {mate} are on one machine, so they need one zone")
+            members[mate] = members[mate]._replace(zone=zone)
     if dead and not changes.leave:
-        members = with_enough_staying(members, n)
-    left = sum(seat.state is SeatState.STAYS for seat in members.values())
+        members = with_enough_staying(members, survey.placement)
+    left = sum(seat.has_share for seat in members.values())
     if left < min(n, len(survey.placement.staying)):
         raise BadRequest(
             f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"

@@ -13,8 +13,8 @@ that must move. The result depends only on the arguments, so a plan is committed
 Each step and each chain brings a load closer to its bounds and none further away, so they end. The
 result is stable: dealt again, all loads are within their bounds or beyond the reach of any chain.
 
-A deal blocks the event loop. So if there are far more partitions than the members need, only the
-first ones are dealt, and the others repeat them.
+A deal takes time for each partition. So if there are far more partitions than the members need,
+only the first ones are dealt, and the others repeat them.
 """
 
 from collections import deque
@@ -25,7 +25,7 @@ from typing import NamedTuple
 from mmh3 import hash64
 
 from dynamo.core.cluster.placement import Replicas
-from dynamo.core.cluster.zones import spread_over_zones
+from dynamo.core.cluster.zones import sites_of, spread
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.balance import Prefix
 
@@ -47,17 +47,19 @@ class Share(NamedTuple):
     Attributes:
         weight: relative to other members, at least 1.
         zone: nodes of one zone may fail together.
+        machine: nodes of one machine do.
     """
 
     weight: int = 1
     zone: str = ""
+    machine: str = ""
 
 
 def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) -> list[Replicas]:
     """Who should hold each partition, given who holds it now.
 
-    Every partition gets `copies` members, or all if there are fewer. They are in as many zones as
-    possible, and so are the first k of them, for each k.
+    Every partition gets `copies` members, or all if there are fewer. They are on as many machines
+    and zones as possible, and so are the first k of them, for each k.
 
     Args:
         now: the replicas of each partition. They may be too few, too many, or members no more.
@@ -69,22 +71,21 @@ def deal(now: Sequence[Replicas], members: Mapping[NodeId, Share], copies: int) 
     if not copies:
         return [()] * len(now)
     weights = [members[node].weight for node in ids]
-    zone_names = sorted({share.zone for share in members.values()})
-    zones = [zone_names.index(members[node].zone) for node in ids]
+    sites = [*sites_of(members).values()]
     numbers = {node: number for number, node in enumerate(ids)}
     nobody = len(ids)
     period = _period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
     rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
-    _vacate(rows, Prefix(rows, weights, zones, copies))
-    table = Prefix(rows, weights, zones, copies)
+    _vacate(rows, Prefix(rows, weights, sites, copies))
+    table = Prefix(rows, weights, sites, copies)
     _hand_out(table)
     table.balance()
     assert not table.loads[nobody], "every place has a node"
     for row in rows:
-        row[:] = spread_over_zones(row, zones.__getitem__)
+        row[:] = spread(row, sites.__getitem__)
     for k in range(copies - 1, 0, -1):
-        Prefix(rows, weights, zones, k).balance()
+        Prefix(rows, weights, sites, k).balance()
     return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
 
 

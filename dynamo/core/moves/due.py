@@ -1,9 +1,10 @@
 """The next placement that a cluster needs without an operator asking for it."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 
-from dynamo.core.cluster.placement import Placement, Seat, SeatState
+from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState
 from dynamo.core.cluster.replica_counts import NVals, following
+from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves import transitions
 from dynamo.core.moves.survey import Survey
@@ -56,9 +57,9 @@ def _next(
         if members[node].state is SeatState.STAYS:
             members[node] = members[node]._replace(state=SeatState.WAITS)
     joining = survey.arriving if may_admit else {}
-    if joining or _is_misdealt(placement, members):
-        members = with_enough_staying(members | joining, placement.n_max)
-        return transitions.dealt(placement, members)
+    members |= joining
+    if _staying(joining) or _is_misdealt(placement, members):
+        return transitions.dealt(placement, with_enough_staying(members, placement))
 
     copied = [partition for partition in placement.joint if not survey.behind(partition)]
     if copied and (may_switch_some or len(copied) == len(placement.joint)):
@@ -80,22 +81,35 @@ def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
     )
 
 
-def with_enough_staying(members: dict[NodeId, Seat], n: int) -> dict[NodeId, Seat]:
-    """The same members, but nobody leaves if so many have died that n replicas need them."""
-    if len(_staying(members)) >= n:
+def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> dict[NodeId, Seat]:
+    """The same members, but nobody gives up its share if so many have died that all are needed."""
+    if len(_staying(members)) >= placement.n_max:
         return members
-    return {
-        node: seat._replace(state=SeatState.STAYS) if seat.state is SeatState.LEAVES else seat
-        for node, seat in members.items()
-    }
+    needed = {**members}
+    for node, seat in members.items():
+        weight = seat.weight or int(node in placement.voters)
+        if weight and seat.state in (SeatState.STAYS, SeatState.LEAVES):
+            needed[node] = seat._replace(state=SeatState.STAYS, weight=weight)
+    return needed
+
+
+def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat]) -> bool:
+    """Whether a machine gets a second replica of a partition before each machine has one."""
+    sites = sites_of({node: seat for node, seat in members.items() if seat.has_share})
+    machines = len({*sites.values()})
+    return machines < len(sites) and any(
+        len({*map(sites.get, nodes[:machines])}) < len(nodes[:machines]) for nodes in replicas
+    )
 
 
 def _is_misdealt(placement: Placement, members: dict[NodeId, Seat]) -> bool:
-    """Whether a partition is meant for a node that does not stay, or for too few."""
+    """Whether a partition is meant for a node without a share, or too few nodes or machines."""
     staying = _staying(members)
     copies = min(placement.n_max, len(staying))
-    return any(len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted)
+    return crowds_a_machine(placement.wanted, members) or any(
+        len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted
+    )
 
 
 def _staying(members: dict[NodeId, Seat]) -> set[NodeId]:
-    return {node for node, seat in members.items() if seat.state is SeatState.STAYS}
+    return {node for node, seat in members.items() if seat.has_share}

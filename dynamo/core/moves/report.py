@@ -5,13 +5,14 @@ estimates that take all copies for equally large.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from dataclasses import replace
 from typing import Final, Literal
 
 import msgspec
 
 from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.zones import Site
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import Progress, Survey, copy_bytes, sources_of
 
@@ -108,7 +109,11 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Preview(msgspec.Struct, frozen=True, kw_only=True):
-    """What a plan does. `risks` says in sentences what is less safe, or what the plan waits for."""
+    """What a plan does.
+
+    `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
+    brings less than one may expect.
+    """
 
     plan: str
     copies: int
@@ -117,6 +122,7 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     duration_s: float
     assumed_bytes_per_s: int
     risks: list[str]
+    notes: list[str] = []
     nodes: list[NodeShare]
 
 
@@ -161,6 +167,7 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> 
         duration_s=round(max(incoming.values(), default=0) * each_bytes / ASSUMED_BYTES_PER_S, 1),
         assumed_bytes_per_s=ASSUMED_BYTES_PER_S,
         risks=_risks(after, told),
+        notes=_notes(after),
         nodes=shares_of(after, told),
     )
 
@@ -175,7 +182,8 @@ def shares_of(placement: Placement, told: Mapping[NodeId, Progress]) -> list[Nod
     return [
         NodeShare(
             node=node,
-            zone=seat.zone,
+            zone=placement.sites[node].zone,
+            machine=seat.machine,
             weight=seat.weight,
             state="joining" if node in placement.joiners else _STATES[seat.state],
             copies_now=now[node],
@@ -266,12 +274,12 @@ def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[Nod
 
 
 def _zones_shared(placement: Placement) -> list[int]:
-    members = placement.members
-    zones = len({members[node].zone for node in placement.staying})
+    sites = placement.sites
+    zones = len({sites[node].zone for node in placement.staying})
     return [
         partition
         for partition, nodes in enumerate(placement.replicas)
-        if len({members[node].zone for node in nodes}) < min(len(nodes), zones)
+        if len({sites[node].zone for node in nodes}) < min(len(nodes), zones)
     ]
 
 
@@ -286,7 +294,32 @@ def _risks(after: Placement, told: Mapping[NodeId, Progress]) -> list[str]:
         risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
     if silent := sorted(after.nodes - after.gone - told.keys()):
         risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")
-    zones = {after.members[node].zone for node in after.staying}
+    machines = {after.sites[node] for node in after.staying}
+    if len(machines) < min(after.n_max, len(after.staying)):
+        risks.append(f"with fewer than {after.n_max} machines, some replicas share one")
+    zones = {machine.zone for machine in machines}
     if 1 < len(zones) < after.n_max:
         risks.append(f"with {len(zones)} zones, some of {after.n_max} replicas share one")
     return risks
+
+
+def _notes(after: Placement) -> list[str]:
+    """Says so if new nodes take nothing from the nodes of other zones or machines."""
+    moves = after.targets.items()
+    givers = {node for p, new in moves for node in after.replicas[p] if node not in new}
+    for level in Site._fields:
+        domain_of = {node: getattr(after.sites[node], level) for node in after.staying}
+        domains = {*domain_of.values()}
+        joined = {domain_of[node] for node in after.joiners}
+        relieved = {domain_of[node] for node in givers & after.staying}
+        if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
+            return [
+                f"the new nodes relieve only {_named(level, relieved)}: with {len(domains)}"
+                f" {level}s and n_val {after.n_max}, each holds all data. Add nodes to"
+                f" {_named(level, domains - joined)} too"
+            ]
+    return []
+
+
+def _named(level: str, domains: Set[str]) -> str:
+    return f"{level}{'s' * (len(domains) > 1)} {' and '.join(map(repr, sorted(domains)))}"

@@ -3,13 +3,14 @@
 import math
 from collections import Counter
 from collections.abc import Mapping, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from statistics import median_low
 from typing import Annotated, Final
 
 import msgspec
 
 from dynamo.core.cluster.placement import Placement, Seat, SeatState
+from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import is_quorum
 from dynamo.core.moves.balance import fair_shares
@@ -25,6 +26,7 @@ class Progress:
     Attributes:
         epoch: of the placement that it uses; 0 if it has none.
         seat: the one that it has as a new member.
+        awaits_level: its settings need a higher level of the cluster. Until then `seat` lacks them.
         born_ms: of its placement's cluster; None if it has none.
         copied: the moving partitions of which it has all that their old replicas had.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
@@ -40,6 +42,7 @@ class Progress:
 
     epoch: int
     seat: Seat
+    awaits_level: bool = False
     born_ms: int | None = None
     copied: frozenset[int] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
@@ -55,7 +58,8 @@ class Progress:
 
 def encode_progress(progress: Progress) -> bytes:
     """A node's progress in msgpack."""
-    return msgspec.msgpack.encode(progress)
+    told = {field.name: getattr(progress, field.name) for field in fields(progress)}
+    return msgspec.msgpack.encode(told | {"seat": progress.seat.packed()})
 
 
 def decode_progress(data: bytes) -> Progress:
@@ -114,7 +118,8 @@ class Survey:
                 members[node] = seat._replace(state=SeatState.GONE)
             elif said and said.seat.voter and said.epoch == placement.epoch:
                 # In this epoch, so that a node with a new disk has seen that it had another one.
-                members[node] = seat._replace(voter=said.seat.voter)
+                machine = said.seat.machine or seat.machine
+                members[node] = seat._replace(voter=said.seat.voter, machine=machine)
             else:
                 members[node] = seat
         return members
@@ -137,8 +142,9 @@ class Survey:
     @property
     def too_small(self) -> dict[NodeId, int]:
         """The strangers that would be taken in if they had room, with the bytes that they need."""
-        placement, applicants, found = self.placement, self._applicants, dict[NodeId, int]()
-        staying = {n: seat for n, seat in self.members.items() if seat.state is SeatState.STAYS}
+        placement, found = self.placement, dict[NodeId, int]()
+        applicants = {node: seat for node, seat in self._applicants.items() if seat.has_share}
+        staying = {n: seat for n, seat in self.members.items() if seat.has_share}
         while applicants:  # without one of them, the shares of the others are larger
             each_bytes = copy_bytes(placement, self.told)
             shares = _fair_copies(placement, staying | applicants)
@@ -192,11 +198,11 @@ class Survey:
 
 def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
     """How many partitions each of these would hold. Far quicker than to deal them."""
-    zones = sorted({seat.zone for seat in seats.values()})
+    sites = sites_of(seats)
     shares = fair_shares(
-        [seat.weight for seat in seats.values()],
-        [zones.index(seat.zone) for seat in seats.values()],
+        [seats[node].weight for node in sites],
+        [*sites.values()],
         len(placement.replicas),
         min(placement.n_max, len(seats)),
     )
-    return dict(zip(seats, shares, strict=True))
+    return dict(zip(sites, shares, strict=True))

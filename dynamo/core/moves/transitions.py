@@ -127,7 +127,8 @@ def switched(placement: Placement, members: Members, partitions: Collection[int]
 def given_up(placement: Placement) -> Placement:
     """Partitions that still move stay where they are.
 
-    Leavers that still serve something stay, and joiners that serve nothing yet wait.
+    Leavers that still serve something stay, and joiners that serve nothing yet wait. A gateway
+    that still serves something gets the lowest weight.
     """
     members = dict(placement.members)
     for node, seat in placement.members.items():
@@ -135,12 +136,14 @@ def given_up(placement: Placement) -> Placement:
             members[node] = seat._replace(state=SeatState.STAYS)
         elif node in placement.joiners:
             members[node] = seat._replace(state=SeatState.WAITS)
+        if not seat.weight and node in placement.voters:
+            members[node] = members[node]._replace(weight=1)
     return moved(placement, members, [nodes[: placement.n_max] for nodes in placement.replicas])
 
 
 def _shares(members: Members) -> dict[NodeId, Share]:
     return {
-        node: Share(seat.weight, seat.zone)
+        node: Share(seat.weight, seat.zone, seat.machine)
         for node, seat in members.items()
-        if seat.state is SeatState.STAYS
+        if seat.has_share
     }

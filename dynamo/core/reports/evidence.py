@@ -2,7 +2,7 @@
 
 import enum
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 
 from msgspec import Struct
 
@@ -47,6 +47,9 @@ class Evidence:
         hints: how many wait for each node.
         live: for each `n_val`, the number of partitions by their number of live replicas.
         fewest: the lowest number of live replicas that a key may have.
+        machines: of each member.
+        fewest_machines: the lowest number of machines that the live replicas of a key are on.
+        unit: what fails as a whole: a "machine" if some nodes share one, else a "node".
     """
 
     def __init__(self, situation: Situation) -> None:
@@ -69,6 +72,21 @@ class Evidence:
             for nodes, partitions in sets.items():
                 self.live[n][min(len(nodes & sound), n)] += partitions
         self.fewest = min(min(live) for live in self.live.values())
+        self.machines = {one.node: one.machine or one.node for one in situation.nodes}
+        self.unit = "node" if len({*self.machines.values()}) == len(self.machines) else "machine"
+        self.fewest_machines = min(
+            min(len({self.machines[node] for node in nodes & sound}), n)
+            for n, sets in situation.replica_sets.items()
+            for nodes in sets
+        )
+
+    def as_machines(self, nodes: Set[NodeId]) -> list[str]:
+        """The names of some nodes, with "machine m1" for all nodes of one that has several."""
+        names: list[str] = []
+        for machine in {self.machines[node] for node in nodes}:
+            mates = {node for node, other in self.machines.items() if other == machine}
+            names += [f"machine {machine}"] if len(mates) > 1 and mates <= nodes else mates & nodes
+        return names
 
     def where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
         """The nodes whose vitals meet a condition."""

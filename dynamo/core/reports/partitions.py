@@ -42,7 +42,8 @@ def state_of(ring: Ring, node: NodeId) -> State:
         return "joining"
     if node in placement.staying:
         return "receiving" if node in _receivers(placement) else "member"
-    return "waiting" if placement.members[node].state is SeatState.WAITS else "leaving"
+    states: Mapping[SeatState, State] = {SeatState.STAYS: "gateway", SeatState.WAITS: "waiting"}
+    return states.get(placement.members[node].state, "leaving")
 
 
 @lru_cache(maxsize=1)

@@ -3,8 +3,9 @@
 They follow the tallies of `core/quorum.py`, for requests that keep the quorums of their bucket.
 """
 
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Iterator, Sequence, Set
+from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -14,9 +15,12 @@ from dynamo.core.reports.wording import listed
 
 _Quorum = ReadQuorum | WriteQuorum
 
+_STAYING: Final = ("joining", "receiving", "member")
+"""The states of nodes that can stand in."""
 
-class _Supply(NamedTuple):
-    """The nodes that a request for some partition can use.
+
+class _Machine(NamedTuple):
+    """The nodes on one machine that a request for some partition can use.
 
     Attributes:
         primaries: those whose answers count.
@@ -28,21 +32,32 @@ class _Supply(NamedTuple):
     refilling: int
     spare: int
 
-    def after_a_failure(self) -> "_Supply":
-        """The worst case: the loss of a primary takes away all that the loss of a stand-in does."""
-        if self.primaries:
-            return self._replace(primaries=self.primaries - 1)
-        return self._replace(spare=max(self.spare - 1, 0))
 
-    def meets(self, quorum: _Quorum) -> bool:
-        if isinstance(quorum, ReadQuorum):
-            # A stand-in lacks the keys that were written before the failure.
-            primaries, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
-        else:
-            primaries, has_stand_ins = quorum.pw, quorum.sloppy
-        places = max(quorum.n - self.primaries - self.refilling, 0)
-        stand_ins = min(places, self.spare) if has_stand_ins else 0
-        return self.primaries >= primaries and self.primaries + stand_ins >= quorum.needed
+_Supply = Sequence[_Machine]
+
+
+def _after_a_failure(supply: _Supply) -> list[_Supply]:
+    """What is left if a machine fails, for each kind of machine."""
+    return [[*supply[:i], *supply[i + 1 :]] for i in map(supply.index, {*supply})] or [supply]
+
+
+def _meets(supply: _Supply, quorum: _Quorum) -> bool:
+    if isinstance(quorum, ReadQuorum):
+        # A stand-in lacks the keys that were written before the failure.
+        primaries_min, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
+    else:
+        primaries_min, has_stand_ins = quorum.pw, quorum.sloppy
+    primaries = sum(one.primaries for one in supply)
+    places = max(quorum.n - primaries - sum(one.refilling for one in supply), 0)
+    stand_ins = min(places, sum(one.spare for one in supply)) if has_stand_ins else 0
+    # Stand-ins are taken from machines without a primary first.
+    machines = sum(one.primaries > 0 for one in supply)
+    machines += min(stand_ins, sum(one.spare > 0 for one in supply if not one.primaries))
+    return (
+        primaries >= primaries_min
+        and primaries + stand_ins >= quorum.needed
+        and machines >= quorum.node_confirms
+    )
 
 
 class Outlook:
@@ -50,7 +65,7 @@ class Outlook:
 
     Attributes:
         now: empty if all can.
-        after_a_failure: the same if one more node fails.
+        after_a_failure: the same if one more machine fails.
     """
 
     def __init__(self, seen: Evidence) -> None:
@@ -60,7 +75,8 @@ class Outlook:
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
         self._at = f" at {worst}" if lost != seen.away else ""
-        self._running = len({one.node for one in seen.situation.nodes} - lost)
+        running = {one.node for one in seen.situation.nodes if one.state != "gateway"} - lost
+        self._running = sorted(Counter(seen.machines[node] for node in running).values())
         self._supplies = {
             "reads": self._supplies_without(lost, seen.refilling),
             "writes": self._supplies_without(lost | seen.full, set()),
@@ -70,19 +86,28 @@ class Outlook:
 
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
-    ) -> dict[int, set[_Supply]]:
+    ) -> dict[int, list[_Supply]]:
         """For each `n_val`, what its partitions have."""
-        situation = self._seen.situation
-        staying = {one.node for one in situation.nodes if one.state not in ("waiting", "leaving")}
+        situation, machine_of = self._seen.situation, self._seen.machines
         up = {one.node for one in situation.nodes} - lost
-        staying &= up
+        staying = {one.node for one in situation.nodes if one.state in _STAYING} & up
+        sizes = Counter(machine_of[node] for node in staying)
+
+        def kind_of(live: Set[NodeId]) -> tuple[tuple[int, _Machine], ...]:
+            """The machines of some primaries, each with its size. Few partitions differ in it."""
+            found: dict[str, tuple[int, int, int]] = {}
+            for node in live:
+                machine, refills = machine_of[node], node in refilling
+                counted, others, spare = found.get(machine, (0, 0, sizes[machine]))
+                found[machine] = counted + 1 - refills, others + refills, spare - (node in staying)
+            return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
+
+        def supply_of(kind: Sequence[tuple[int, _Machine]]) -> _Supply:
+            others = Counter(sizes.values()) - Counter(size for size, _ in kind)
+            return [*(one for _, one in kind), *(_Machine(0, 0, n) for n in others.elements())]
+
         return {
-            n: {
-                _Supply(
-                    len(live - refilling), len(live & refilling), len(staying) - len(live & staying)
-                )
-                for live in (nodes & up for nodes in sets)
-            }
+            n: [*map(supply_of, {kind_of(nodes & up) for nodes in sets})]
             for n, sets in situation.replica_sets.items()
         }
 
@@ -93,12 +118,14 @@ class Outlook:
             both: dict[str, _Quorum] = {"reads": quorums.read, "writes": quorums.write}
             for kind, quorum in both.items():
                 met = [
-                    (supply.after_a_failure() if failures else supply).meets(quorum)
+                    _meets(left, quorum)
                     for supply in self._supplies[kind][quorum.n]
+                    for left in (_after_a_failure(supply) if failures else [supply])
                 ]
                 if not all(met):
-                    # One node is not the worst case of all partitions, unless too few are left.
-                    too_few = self._running - failures < quorum.needed
+                    # One machine is not the worst case of all partitions, unless too few are left.
+                    sizes = self._running[failures:]
+                    too_few = sum(sizes) < quorum.needed or len(sizes) < quorum.node_confirms
                     is_total[kind, quorums] = too_few or not (failures or any(met))
         if not is_total:
             return ""
@@ -122,11 +149,11 @@ def unmet_quorums(outlook: Outlook) -> Iterator[Finding]:
 
 
 def next_failure(seen: Evidence, outlook: Outlook) -> str:
-    """What clients notice if one more node fails."""
+    """What clients notice if one more machine fails."""
     effects = [f"{outlook.after_a_failure} fail"] if outlook.after_a_failure else []
-    if seen.fewest < 2:
+    if seen.fewest_machines < 2:
         effects.append("some keys may have no live replica")
-    condition = "If one more node fails" if seen.away else "If a node fails"
+    condition = f"If {'one more' if seen.away else 'a'} {seen.unit} fails"
     if not effects:
         return f"{condition}, requests still meet their quorums, and all data has a live replica."
     return f"{condition}, {', and '.join(effects)}."

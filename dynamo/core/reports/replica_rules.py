@@ -16,7 +16,13 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
     if not short:
         if seen.away:
             said = f"{_away(seen)}, but no live replica is missing."
-            yield Finding(Tone.WARN, _safe(seen), said, "Yes.", f"Start {listed(seen.away)} again.")
+            yield Finding(
+                Tone.WARN,
+                _safe(seen),
+                said,
+                "Yes.",
+                f"Start {listed(seen.as_machines(seen.away))} again.",
+            )
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
     live = seen.live[n]
@@ -27,7 +33,11 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
     said = f"{cause}: {which}{count:,} of {many(live.total(), 'partition')}"
     said += " has" if count == 1 else " have"
     hints = sum(seen.hints[node] for node in seen.away)
-    end = f"; {many(hints, 'write waits', 'writes wait')} for {them(seen.away)}." if hints else "."
+    end = (
+        f"; {many(hints, 'write waits', 'writes wait')} for {them(seen.as_machines(seen.away))}."
+        if hints
+        else "."
+    )
     if fewest == 0:
         yield Finding(
             Tone.BAD,
@@ -42,7 +52,7 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
             Tone.BAD,
             "Data is at risk",
             f"{said} 1 of {n} replicas left{end}",
-            "No. If one more node fails, some keys may be out of reach.",
+            f"No. If one more {seen.unit} fails, some keys may be out of reach.",
             f"{to_do} Stop and remove nothing else meanwhile.",
         )
     else:
@@ -60,27 +70,44 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
         )
 
 
+def shared_machines(seen: Evidence) -> Iterator[Finding]:
+    """Keys that have several live replicas, but all on one machine."""
+    if seen.fewest_machines == 1 < seen.fewest:
+        yield Finding(
+            Tone.BAD if seen.away else Tone.WARN,
+            "Data is at risk" if seen.away else "Some data is on one machine",
+            "Some keys have all their live replicas on one machine.",
+            "No. If that machine fails, they are out of reach.",
+            f"Start {listed(seen.as_machines(seen.away))} again."
+            if seen.away
+            else "Run nodes on three machines or more.",
+        )
+
+
 def _cause(seen: Evidence, n: int) -> tuple[str, str]:
     """Why replicas are missing, and what to do about it."""
     situation = seen.situation
     refills = seen.refilling and subject(seen.refilling, "lost its disk", "lost their disks")
     if seen.away:
-        to_do = f"Start {listed(seen.away)} again; the writes that wait follow by themselves."
+        away = listed(seen.as_machines(seen.away))
+        to_do = f"Start {away} again; the writes that wait follow by themselves."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
         return (f"{_away(seen)}, and {refills}" if refills else _away(seen)), to_do
     if refills:
         return refills, "Wait: the data is being copied back from the other replicas."
-    if len(situation.nodes) < n:
-        nodes = many(len(situation.nodes), "node")
+    gateways = seen.in_state("gateway")
+    if (count := len(situation.nodes) - len(gateways)) < n:
+        nodes = many(count, "node") + " besides gateways" * bool(gateways)
         return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 
 
 def _away(seen: Evidence) -> str:
+    names = seen.as_machines(seen.away)
     if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
-        return subject(seen.away, "is down", "are down")
-    return subject(seen.away, "does not answer", "do not answer")
+        return subject(names, "is down", "are down")
+    return subject(names, "does not answer", "do not answer")
 
 
 def _safe(seen: Evidence) -> str:

@@ -21,7 +21,7 @@ class Verdict(Finding, frozen=True, kw_only=True):
 
     Attributes:
         clients: whether clients notice.
-        next_failure: what they notice if one more node fails; null from version 0.1.0.
+        next_failure: what they notice if one more machine fails; null from version 0.1.0.
         also: the other findings, the most urgent first.
         unknown: what is not known because nodes are silent; empty if all answered.
         live: how many partitions have 0, 1, ... live replicas, up to the default `n_val`.
@@ -69,6 +69,7 @@ def judge(situation: Situation) -> Verdict:
     # Causes come before their effects; this order decides between equally urgent findings.
     findings = [
         *replica_rules.missing_replicas(seen, outlook),
+        *replica_rules.shared_machines(seen),
         *node_rules.disks(seen),
         *node_rules.expired_keys(seen),
         *node_rules.duplicates(seen),

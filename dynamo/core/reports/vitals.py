@@ -11,7 +11,7 @@ from dynamo.core.reports.fields import Amount, Whole
 from dynamo.core.reports.holdings import KeptHints
 from dynamo.core.reports.tombstones import ExpiredKeys
 
-State = Literal["waiting", "joining", "receiving", "member", "leaving"]
+State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway"]
 
 RECENT_MIN = 5
 """For so many minutes a failure is mentioned."""
@@ -117,7 +117,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
     Attributes:
         state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
-            copies more, `leaving`, or just `member`.
+            copies more, `leaving`, a `gateway` without a share, or just `member`.
         machine: the one that it shares with other nodes; empty if it is a machine by itself.
         partitions: of how many it serves a replica.
         away_since_ms: since when the asked node has not reached it.

@@ -1,8 +1,20 @@
 """Numbers and lists of nodes in English."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from typing import Protocol, TypeVar
 
 _NAMED_MAX = 4
+
+
+class _OnMachine(Protocol):
+    @property
+    def node(self) -> str: ...
+
+    @property
+    def machine(self) -> str: ...
+
+
+_Member = TypeVar("_Member", bound=_OnMachine)
 
 
 def many(count: int, one: str, more: str = "") -> str:
@@ -16,6 +28,18 @@ def listed(nodes: Collection[str], what: str = "nodes") -> str:
         return f"{len(nodes)} {what}"
     *first, last = sorted(nodes, key=lambda name: (len(name), name))
     return f"{', '.join(first)} and {last}" if first else last
+
+
+def grouped(members: Iterable[_Member]) -> list[_Member]:
+    """Members in their order, but those of one machine together, with numbers in order."""
+    machines: dict[str, list[_Member]] = {}
+    for member in members:
+        machines.setdefault(member.machine or member.node, []).append(member)
+    return [
+        member
+        for mates in machines.values()
+        for member in sorted(mates, key=lambda one: (len(one.node), one.node))
+    ]
 
 
 def subject(nodes: Collection[str], one: str, more: str) -> str:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import Seat, SeatState
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -145,11 +145,12 @@ class OwnRecord(Part):
             )
         self._publish(known or self._new_record())
         # A setting at its default was probably never set, so it contradicts no plan.
-        if self._weight not in (1, self.now.weight) or self._zone not in ("", self.now.zone):
+        seat = self._seat()
+        if self._weight not in (1, seat.weight) or self._zone not in ("", seat.zone):
             log.warning(
                 "weight and zone of the settings count only when a node joins:"
                 " `dynamo cluster change` changes them",
-                extra={"weight": self.now.weight, "zone": self.now.zone},
+                extra={"weight": seat.weight, "zone": seat.zone},
             )
 
     def check(self) -> None:
@@ -191,14 +192,17 @@ class OwnRecord(Part):
         ):
             self._publish(self.now)
 
-    def _seated(self, record: MemberRecord) -> MemberRecord:
-        """The record with state, weight and zone of the seat, or without one of the settings."""
+    def _seat(self) -> Seat:
+        """This node's seat. Without one, that of its settings, with a state that tells nothing."""
         placement = self._view.ring.placement
-        seat = None if placement is None else placement.members.get(self._view.me)
-        if seat is None:
-            return replace(record, weight=self._weight, zone=self._zone)
+        of_settings = Seat(self._weight, self._zone, state=SeatState.GONE)
+        return placement.members.get(self._view.me, of_settings) if placement else of_settings
+
+    def _seated(self, record: MemberRecord) -> MemberRecord:
+        """The record with state, weight and zone of the seat."""
+        seat = self._seat()
         state = _STATES.get(seat.state, record.state)
-        return replace(record, state=state, weight=seat.weight, zone=seat.zone)
+        return replace(record, state=state, weight=max(seat.weight, 1), zone=seat.zone)
 
     def _log_refusals(
         self, message: str, refused_by: dict[NodeId, HandshakeRefused], now_s: float

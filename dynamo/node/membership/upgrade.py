@@ -146,13 +146,15 @@ class Upgrade(Part):
 
     # -- a new cluster ---------------------------------------------------------------------------
 
-    async def found(self, born_ms: int) -> None:
+    async def found(self, born_ms: int, is_needed: bool) -> None:
         """This node founds a cluster, which gets the highest level once all seeds are in it.
 
         Until then this may be a founder that lost its disk and is cut off from an older cluster.
+        But if the settings of a node need the level (`is_needed`), such a cluster would have it.
         """
         self._founded_ms = born_ms
-        await self._run_if_all_seeds_are_in({self._view.me, *self._view.peers()})
+        there = {self._view.me, *self._view.peers()}
+        await self._run_if_all_seeds_are_in(self._seeds if is_needed else there)
         self._is_due.set()
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:

@@ -11,21 +11,26 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.placement import SEAT_LEVEL, Placement, SeatState
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, check_can_decide, planned
 from dynamo.core.moves.due import lacks_counts
 from dynamo.core.moves.report import MoveStatus, Preview, preview_of, status_of
+from dynamo.core.moves.survey import Survey
 from dynamo.core.moves.waves import WAVE_BYTES_MAX, in_waves
-from dynamo.errors import BadRequest, PlacementPassed
+from dynamo.errors import BadRequest, Overloaded, PlacementPassed
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
 from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
 
 PLANS_MAX: Final = 64
 """The plans that a node remembers; the oldest are forgotten."""
+
+PLANNING_MAX: Final = 8
+"""The plans that may be computed or wait for that; further ones are refused."""
 
 
 class Plans(Part):
@@ -39,11 +44,14 @@ class Plans(Part):
         view: ClusterView,
         surveys: Surveys,
         proposer: Proposer,
+        planner: Planner,
         wave_bytes_max: int = WAVE_BYTES_MAX,
     ) -> None:
         self._view = view
         self._surveys = surveys
         self._proposer = proposer
+        self._planner = planner
+        self._planning = 0
         self._wave_bytes_max = wave_bytes_max
         self._plans: dict[str, bytes] = {}
 
@@ -60,9 +68,11 @@ class Plans(Part):
 
         Raises:
             BadRequest: they cannot be done, or would cost data.
+            LevelTooLow: they make a gateway, and the cluster is at level 1.
+            Overloaded: too many plans are being made.
         """
         survey = await self._surveys.take()
-        after = planned(changes, survey)
+        after = await self._planned(changes, survey)
         plan = _id_of(changes, survey.placement, after)
         self._plans[plan] = msgspec.json.encode(changes)
         if len(self._plans) > PLANS_MAX:
@@ -78,7 +88,7 @@ class Plans(Part):
         """
         changes = await self._changes_of(plan)
         survey = await self._surveys.take()
-        after = planned(changes, survey)
+        after = await self._planned(changes, survey)
         if _id_of(changes, survey.placement, after) != plan:
             raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
         await self._decide(survey.placement, in_waves(after, survey, self._wave_bytes_max))
@@ -98,6 +108,17 @@ class Plans(Part):
         await self._decide(survey.placement, transitions.given_up(survey.placement))
         return await self.status()
 
+    async def _planned(self, changes: Changes, survey: Survey) -> Placement:
+        if 0 in changes.weight.values():
+            self._view.require_level(SEAT_LEVEL, "a weight of 0")
+        if self._planning >= PLANNING_MAX:
+            raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
+        self._planning += 1
+        try:
+            return await self._planner.run(lambda: planned(changes, survey))
+        finally:
+            self._planning -= 1
+
     async def _changes_of(self, plan: str) -> Changes:
         for reply in (await self._surveys.call_all(ReadPlan(plan[:40]))).values():
             if isinstance(reply, PlanHeld):
@@ -114,7 +135,7 @@ class Plans(Part):
 
 def _id_of(changes: Changes, now: Placement, after: Placement) -> str:
     seats = [
-        (placement is now, node, seat.weight, seat.zone, seat.state)
+        (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
         for placement in (now, after)
         for node, seat in sorted(placement.members.items())
         if seat.state is not SeatState.GONE

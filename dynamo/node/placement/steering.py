@@ -9,6 +9,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Mapping, Set
+from functools import partial
 from typing import Final
 
 from dynamo.core.cluster.placement import Placement, SeatState
@@ -19,6 +20,7 @@ from dynamo.core.moves.waves import WAVE_BYTES_MAX
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.placement.planner import Planner
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.tasks import woken
@@ -56,6 +58,7 @@ class Steering(Part):
         view: ClusterView,
         surveys: Surveys,
         proposer: Proposer,
+        planner: Planner,
         clock_s: Callable[[], float],
         wave_bytes_max: int = WAVE_BYTES_MAX,
     ) -> None:
@@ -63,6 +66,7 @@ class Steering(Part):
         self._view = view
         self._surveys = surveys
         self._proposer = proposer
+        self._planner = planner
         self._clock_s = clock_s
         self._wave_bytes_max = wave_bytes_max
         self._strangers: Set[NodeId] = frozenset()
@@ -111,7 +115,8 @@ class Steering(Part):
             self._stranger_came_s = now_s
         self._strangers = survey.strangers.keys()
         may_admit = now_s - self._stranger_came_s >= QUIET_S
-        wanted = due(
+        compute = partial(
+            due,
             survey,
             self._view.n_vals,
             may_admit=may_admit,
@@ -119,6 +124,7 @@ class Steering(Part):
             overdue=self._overdue(survey, now_s),
             wave_bytes_max=self._wave_bytes_max,
         )
+        wanted = await self._planner.run(compute)
         if wanted is None:
             self.obstacle = ""
             return not may_admit or _is_under_way(survey)

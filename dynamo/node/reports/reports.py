@@ -150,6 +150,7 @@ class Reports(Part):
                 state=state_of(ring, node),
                 opinion=str(self._heartbeats.opinion(node)),
                 zone=record.zone if seat is None else seat.zone,
+                machine="" if seat is None else seat.machine,
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
                 away_since_ms=self._journal.away_since_ms.get(node),
@@ -168,7 +169,7 @@ class Reports(Part):
         placement = ring.placement
         if placement is None:
             return Moving()
-        if not placement.targets and all(state_of(ring, node) == "member" for node in nodes):
+        if not placement.targets and {state_of(ring, n) for n in nodes} <= {"member", "gateway"}:
             return Moving()
         # A node that delays the status is named as slow; the verdict does not wait for it.
         with suppress(TimeoutError, DynamoError):

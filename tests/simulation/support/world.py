@@ -26,9 +26,11 @@ from dynamo.config import ClusterConfig, NodeConfig, Seed
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
 from dynamo.node.node import Node
+from dynamo.node.placement.planner import Planner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.engine import Table
@@ -58,6 +60,8 @@ class Options:
     Attributes:
         nodes: how many; they are called n1, n2, ...
         seeds: how many of them, from the first on, are seeds.
+        shared: if not 0, the nodes say in turn that they are on m1, m2, ... up to so many machines.
+        planning_s: how long it takes to compute a placement.
         partitions: of the cluster.
         commit_s: a commit takes between these.
         clocks_ms: how far the clocks on the walls are apart at most.
@@ -70,6 +74,8 @@ class Options:
 
     nodes: int = 3
     seeds: int = 2
+    shared: int = 0
+    planning_s: float = 0.0
     partitions: int = 32
     commit_s: tuple[float, float] = (0.0005, 0.005)
     clocks_ms: int = 0
@@ -80,6 +86,19 @@ class Options:
     )
     frame_bytes_max: int = FRAME_BYTES_MAX
     keep_all: bool = False
+
+
+class _SlowPlanner(Planner):
+    """Takes virtual time, as a thread takes real time."""
+
+    def __init__(self, takes_s: float) -> None:
+        super().__init__()
+        self._takes_s = takes_s
+
+    async def run(self, compute: Callable[[], T]) -> T:
+        if self._takes_s:
+            await asyncio.sleep(self._takes_s)
+        return compute()
 
 
 class Machine:
@@ -216,6 +235,7 @@ class World:
                 rng=self.rng(f"node/{label}"),
                 wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
                 frame_bytes_max=self.options.frame_bytes_max,
+                planner=_SlowPlanner(self.options.planning_s),
             )
             machine.api = Api(machine.node)
             machine.node.view.on_placement.append(lambda: self._note_placement(machine))
@@ -409,6 +429,7 @@ class World:
 
     def _config(self, machine: Machine) -> NodeConfig:
         seeds = machine.seeds or {name: name for name in [*self.machines][: self.options.seeds]}
+        number, shared = [*self.machines].index(machine.node_id), self.options.shared
         return replace(
             self.options.settings,
             node_id=machine.node_id,
@@ -417,7 +438,7 @@ class World:
             rpc_host=machine.name,
             rpc_port=RPC_PORT,
             seeds=tuple(Seed(node, Address(host, RPC_PORT)) for node, host in seeds.items()),
-            **machine.settings,
+            **{"machine": f"m{number % shared + 1}" if shared else ""} | machine.settings,
         )
 
     # -- asking nodes ------------------------------------------------------------------------------
@@ -485,7 +506,8 @@ class World:
                 placement.nodes - node.view.removed_members()
             ):
                 continue
-            if node.view.me not in placement.staying:
+            seat = placement.members.get(node.view.me)
+            if seat is None or seat.state is not SeatState.STAYS:
                 found.append(f"{node.view.me} is not taken in, or has not left yet")
             if node.view.removed_members() or node.elasticity.voter.is_undecided:
                 found.append(f"{node.view.me} waits for the next placement")

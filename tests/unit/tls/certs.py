@@ -1,5 +1,6 @@
 """Certificates for tests."""
 
+import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -14,8 +15,10 @@ def issued(directory, node, *, cluster="books", days_ago=0, hosts=()):
     return directory / node
 
 
-def loaded(folder, node=None, *, cluster="books", **settings):
+def loaded(
+    folder, node=None, *, cluster="books", wall_ms=lambda: int(time.time() * 1000), **settings
+):
     config = NodeConfig(
         node_id=node or folder.name, data_dir=Path("x"), certs_dir=str(folder), **settings
     )
-    return Certificates(config, cluster)
+    return Certificates(config, cluster, wall_ms)

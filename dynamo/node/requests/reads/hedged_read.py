@@ -43,7 +43,7 @@ class Hedging:
     def begin(self, key: bytes, route: Route, quorum: ReadQuorum) -> "HedgedRead | None":
         """Begin a read, unless all nodes have to be asked.
 
-        They have to with stand-ins, and if the own copy does not count.
+        They have to with stand-ins, if the own copy does not count, and if machines are counted.
         """
         choice, epoch = self.choose(route, quorum), route.epoch
         if choice is None:
@@ -62,6 +62,8 @@ class Hedging:
 
     def choose(self, route: Route, quorum: ReadQuorum) -> Choice | None:
         """The fewest and quickest primaries that meet a quorum; None if all have to be asked."""
+        if quorum.node_confirms > 1 and route.preference.machines:
+            return None
         needed, n = max(quorum.needed, quorum.pr), quorum.n
         if not route.preference.sets:
             return self._latencies.choose(route.slots, needed)

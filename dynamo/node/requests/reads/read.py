@@ -96,7 +96,7 @@ class Read:
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
-        self._tally = tally = read_tally(quorum, route.preference.sets)
+        self._tally = tally = read_tally(quorum, route.preference.sets, route.preference.machines)
         tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
             what, needed, got = tally.shortfall(before_sending=True)

@@ -88,7 +88,7 @@ class Write:
         self._key = key
         self._quorum = quorum
         self._env = env
-        self._primaries = route.preference.primaries
+        self._preference = route.preference
         self._stand_ins = stand_ins
         self._check_room = check_room
         self._stand_ins_left: list[NodeId] | None = None
@@ -104,7 +104,7 @@ class Write:
         self._is_passed = False
         self._epoch = route.epoch
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._tally = tally = write_tally(quorum, route.preference.sets)
+        self._tally = tally = write_tally(quorum, route.preference.sets, route.preference.machines)
         tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
             raise too_few_nodes(tally)
@@ -127,11 +127,11 @@ class Write:
         try:
             self._check_room(primary, self._key, state)
         except StorageError as error:
-            stand_in = self._next_stand_in()  # never this node, which is still in `_waiting`
+            stand_in = self._next_stand_in(me)  # never this node, which is still in `_waiting`
             del self._waiting[me]
             if stand_in is not None:
                 self._waiting[stand_in] = primary
-                return
+                self._tally.replaced(primary, stand_in)
             self._tally.failed(primary=False, place=primary)
             if self._tally.verdict is Verdict.LOST:
                 refusal = too_few_nodes(self._tally)
@@ -149,7 +149,7 @@ class Write:
                 self._ask(node, stands_in_for)
             elif node != stored_by:
                 env.send(node, request, env.replica_timeout_s, self.on_reply)
-        if len(self._waiting) < len(self._primaries):
+        if len(self._waiting) < len(self._preference.primaries):
             self._keep_hints_for_unplaced()
 
     def _note_start(self, notes: Notes) -> None:
@@ -159,7 +159,7 @@ class Write:
 
     def _keep_hints_for_unplaced(self) -> None:
         placed = {stands_in_for or node for node, stands_in_for in self._waiting.items()}
-        for primary in self._primaries:
+        for primary in self._preference.primaries:
             if primary not in placed:
                 self._keep_hint(primary)
 
@@ -222,30 +222,36 @@ class Write:
         if self._env.loop.time() > self._replaces_until_s:
             return
         replaced = not isinstance(error, Overloaded | PlacementAhead) and self._ask_stand_in(
-            primary
+            primary, failed
         )
         if not replaced and failed != self._env.me:
             self._keep_hint(primary)
 
-    def _ask_stand_in(self, primary: NodeId) -> bool:
+    def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
         """Send the write to the next stand-in for `primary`. Returns False if there is none."""
-        node = self._next_stand_in()
+        node = self._next_stand_in(failed)
         if node is None:
             return False
         self._env.counters.stand_ins_asked += 1
         self._waiting[node] = primary
         self._asked_s[node] = self._env.stopwatch_s()
-        self._tally.asked(primary=False, place=primary)
+        self._tally.replaced(primary, node)
         if self._notes is not None:
             self._notes.asked(node, primary)
         self._ask(node, primary)
         return True
 
-    def _next_stand_in(self) -> NodeId | None:
+    def _next_stand_in(self, failed: NodeId) -> NodeId | None:
         if self._stand_ins_left is None:
             reachable = self._stand_ins(self._key, self._quorum)
             self._stand_ins_left = [node for node in reachable if node not in self._waiting]
-        return self._stand_ins_left.pop(0) if self._stand_ins_left else None
+        # The node that was asked last for a place fills it.
+        places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}
+        busy = [node for node in places.values() if node != failed]
+        stand_in = self._preference.best_stand_in(self._stand_ins_left, busy)
+        if stand_in is not None:
+            self._stand_ins_left.remove(stand_in)
+        return stand_in
 
     def _keep_hint(self, primary: NodeId) -> None:
         """Keep a hint here. If this fails, anti-entropy repairs the primary."""

@@ -102,7 +102,7 @@ class Writer:
         Raises:
             QuorumError: it has too few; definite.
         """
-        tally = write_tally(quorum, route.preference.sets)
+        tally = write_tally(quorum, route.preference.sets, route.preference.machines)
         tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
             if trace is not None:

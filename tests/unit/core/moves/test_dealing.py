@@ -1,11 +1,13 @@
-"""Dealing shares the copies fairly, keeps zones apart, and moves little."""
+"""Dealing shares the copies fairly, keeps zones and machines apart, and moves little."""
 
 import random
+import zlib
 from collections import Counter
 
 import pytest
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
+from dynamo.core.cluster.zones import sites_of
 from dynamo.core.moves.balance import Prefix, fair_shares
 from dynamo.core.moves.dealing import Share, deal
 from tests.unit.core.moves.sizes import IS_THOROUGH, seeds
@@ -119,6 +121,13 @@ def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
     assert deal(in_ranges, equal(4), 3) == in_ranges
 
 
+def assert_fair(replicas, members):
+    sites = sites_of(members)
+    weights = [members[node].weight for node in sites]
+    fair = fair_shares(weights, [*sites.values()], len(replicas), len(replicas[0]))
+    assert [loads(replicas)[node] for node in sites] == pytest.approx(fair, abs=1)
+
+
 def assert_zones_apart(nodes, members):
     """No zone has two copies more than another that has a node left."""
     sizes = Counter(share.zone for share in members.values())
@@ -141,7 +150,53 @@ def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves
         for nodes in now:
             assert len(nodes) == len({*nodes}) == copies
             assert_zones_apart(nodes, members)
-        weights, names = zip(*members.values(), strict=True)
-        fair = fair_shares(weights, [*map(int, names)], len(now), copies)
-        assert [loads(now)[node] for node in members] == pytest.approx(fair, abs=1)
+        assert_fair(now, members)
         assert deal(now, dict(reversed(members.items())), n) == now
+
+
+def assert_machines_apart(nodes, members):
+    """No machine has a second copy before each has one, and so on; the first round is by zones."""
+    sites = sites_of(members)
+    sizes = Counter(sites.values())
+    taken = Counter()
+    for node in nodes:
+        taken[sites[node]] += 1
+        assert all(taken[site] >= min(sizes[site], max(taken.values()) - 1) for site in sizes)
+    machines = {site.machine: site for site in sizes}
+    assert_zones_apart([sites[node].machine for node in nodes[: len(sizes)]], machines)
+
+
+@pytest.mark.parametrize("seed", seeds(25))
+def test_after_any_change_machines_are_apart_too(seed):
+    rng = random.Random(seed)
+    now, members = [()] * rng.choice([8, 16, 32]), {}
+    zones = [str(rng.randrange(rng.choice([1, 3]))) for _ in range(rng.randint(1, 6))]
+    for _ in range(5):
+        members = {node: share for node, share in members.items() if rng.random() < 0.8}
+        for number in rng.sample(range(14), rng.randint(1, 6)):
+            machine = rng.randrange(len(zones))
+            name = rng.choice([f"m{machine}"] * 5 + [""])
+            members[f"n{number}"] = Share(rng.choice([1, 1, 2, 5, 1000]), zones[machine], name)
+        n = rng.choice([1, 2, 3, 3, 3, 5])
+        now = deal(now, members, n)
+        for nodes in now:
+            assert len(nodes) == len({*nodes}) == min(n, len(members))
+            assert_machines_apart(nodes, members)
+        assert_fair(now, members)
+        assert deal(now, members, n) == now
+
+
+def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
+    members = {f"n{i}": Share(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
+    assert_even(born(members), 16)
+
+
+def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it():
+    """A plan that a node of one release shows may be committed through a node of the other."""
+    rng, now, members, dealt = random.Random(1), [()] * 32, {}, []
+    for _ in range(20):
+        members = {node: share for node, share in members.items() if rng.random() < 0.8}
+        for number in rng.sample(range(14), 3):
+            members[f"n{number}"] = Share(rng.choice([1, 1, 2, 5]), rng.choice("aabc"))
+        dealt.append(now := deal(now, members, rng.choice([2, 3, 5])))
+    assert zlib.crc32(repr(dealt).encode()) == 1146926560

@@ -77,7 +77,7 @@ def test_promises_and_progress_survive_their_encoding():
         {"counts": {TYPE: ReplicaCount(0, 3)}},
         {"counts": {b"": ReplicaCount(3, 3)}},
         {"members": seats(4) | {"no name": SEAT}},
-        {"members": seats(4) | {"n1": Seat(weight=0)}},
+        {"members": seats(4) | {"n1": Seat(weight=-1)}},
         {"members": seats(4) | {"n1": Seat(state=9)}},
     ],
 )

@@ -13,12 +13,16 @@ def replicas_of(names, n):
     return [[names[(p + i) % len(names)] for i in range(min(n, len(names)))] for p in range(256)]
 
 
-def needing(n, nodes, primaries=0, *, sloppy=True):
-    read = ReadQuorum(n=n, r=nodes, pr=primaries, sloppy=sloppy)
-    return Quorums(read, WriteQuorum(n=n, w=nodes, pw=primaries, sloppy=sloppy))
+def needing(n, nodes, primaries=0, *, sloppy=True, machines=0):
+    read = ReadQuorum(n=n, r=nodes, pr=primaries, node_confirms=machines, sloppy=sloppy)
+    return Quorums(
+        read, WriteQuorum(n=n, w=nodes, pw=primaries, node_confirms=machines, sloppy=sloppy)
+    )
 
 
-def situation(count=4, *, down=(), joining=(), ns=(3,), quorums=None, moving=None, **vitals):
+def situation(
+    count=4, *, machines=None, down=(), joining=(), ns=(3,), quorums=None, moving=None, **vitals
+):
     """Nodes n1, n2, ... as n1 sees them; `n2={...}` changes the vitals of n2."""
     names = [f"n{i + 1}" for i in range(count)]
     serving = [name for name in names if name not in joining]
@@ -31,6 +35,7 @@ def situation(count=4, *, down=(), joining=(), ns=(3,), quorums=None, moving=Non
     nodes = [
         NodeHealth(
             node=name,
+            machine=(machines or {}).get(name, ""),
             state="joining" if name in joining else "member",
             opinion="down" if name in down else "up",
             partitions=sum(name in nodes for nodes in replicas_of(serving, ns[0])),

@@ -3,6 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.joint_quorum import read_tally, write_tally
 from dynamo.core.quorum import ReadTally, Verdict, WriteTally
 from dynamo.core.reports.evidence import Evidence
 from dynamo.core.reports.quorum_rules import Outlook
@@ -78,6 +81,59 @@ def test_the_outlook_agrees_with_the_tallies_of_requests(data, count, n, sloppy)
     present = failing(names, down, refilling, quorums)
     futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
     for said, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
+        for kind in ("reads", "writes"):
+            fails = [fails for case in cases for fails in case[kind]]
+            assert (kind in said) == any(fails)
+            assert all(fails) or not (kind in said and said.startswith("all"))
+
+
+def on_machines(count, machines):
+    return {f"n{i + 1}": f"m{i % machines + 1}" for i in range(count)}
+
+
+def test_a_machine_that_is_down_is_named_and_the_next_failure_is_a_machines():
+    verdict = judge(situation(6, machines=on_machines(6, 3), down=["n3", "n6"]))
+    assert "machine m3" in verdict.sentence
+    assert "machine" in verdict.next_failure
+
+
+def test_three_replicas_on_one_machine_are_not_called_safe():
+    verdict = judge(situation(4, machines=on_machines(4, 1)))
+    assert verdict.tone == "warn"
+    assert "all reads and writes" in verdict.next_failure
+    assert "no live replica" in verdict.next_failure
+
+
+def failing_on_machines(machines, down, quorums):
+    """The same by the real preference lists and tallies."""
+    replicas = replicas_of([*machines], quorums.read.n)[:8]
+    ring = Ring(8, first({node: Seat(machine=name) for node, name in machines.items()}, replicas))
+    found = {"reads": [], "writes": []}
+    for partition in range(8):
+        preference = ring.preference_list(partition, quorums.read.n)
+        slots = preference.slots_among(machines.keys() - down)
+        slots = [slot for slot in slots if quorums.read.sloppy or not slot.stands_in_for]
+        read = read_tally(quorums.read, (), preference.machines)
+        write = write_tally(quorums.write, (), preference.machines)
+        for kind, tally, answer in ("reads", read, read.found), ("writes", write, write.stored):
+            tally.asked_all(slots)
+            for node, primary in slots:
+                answer(primary=not primary, place=primary or node)
+            found[kind].append(tally.verdict is not Verdict.MET)
+    return found
+
+
+@given(data=st.data(), count=st.integers(1, 8), n=st.integers(1, 4), sloppy=st.booleans())
+def test_the_outlook_agrees_with_the_tallies_where_nodes_share_machines(data, count, n, sloppy):
+    machines = {f"n{i + 1}": data.draw(st.sampled_from("abcd")) for i in range(count)}
+    down = data.draw(st.sets(st.sampled_from([*machines]), max_size=3)) - {"n1"}
+    nodes, confirms = data.draw(st.integers(1, n)), data.draw(st.integers(0, n))
+    quorums = needing(n, nodes, sloppy=sloppy, machines=confirms)
+    now = situation(count, machines=machines, down=sorted(down), ns=(n,), quorums={quorums: ["t"]})
+    outlook = Outlook(Evidence(now))
+    mates = [{n for n in machines if machines[n] == machines[up]} for up in machines.keys() - down]
+    for said, losses in ((outlook.now, [set()]), (outlook.after_a_failure, mates)):
+        cases = [failing_on_machines(machines, down | lost, quorums) for lost in losses]
         for kind in ("reads", "writes"):
             fails = [fails for case in cases for fails in case[kind]]
             assert (kind in said) == any(fails)

@@ -1,0 +1,26 @@
+"""Where placements are computed: beside the event loop, since a large deal takes seconds.
+
+The functions of `core/moves/` read only their arguments, so a thread can run them. The cluster may
+change meanwhile; `Proposer.decide` then refuses the result.
+"""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Executor
+from typing import TypeVar
+
+_T = TypeVar("_T")
+
+
+class Planner:
+    """Computes placements."""
+
+    def __init__(self, executor: Executor | None = None) -> None:
+        """Use the threads of `executor`; without one the event loop itself, as simulations do."""
+        self._executor = executor
+
+    async def run(self, compute: Callable[[], _T]) -> _T:
+        """The result of a pure function."""
+        if self._executor is None:
+            return compute()
+        return await asyncio.get_running_loop().run_in_executor(self._executor, compute)

@@ -1,0 +1,153 @@
+"""Nodes that share machines, and gateways."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.moves.changes import Changes
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
+from dynamo.node.placement.plans import PLANNING_MAX
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+from tests.simulation.test_upgrade import at_level_1, upgrade
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(32)]
+READ, WRITE = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=2)
+THREE = Options(nodes=3, partitions=8)
+
+
+def machines_of(world, nodes):
+    return {world.node("n1").view.placement.sites[node].machine for node in nodes}
+
+
+def health(world):
+    return world.call("n1", lambda node: node.reports.health())
+
+
+def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_nodes_is_dead():
+    async def scenario(world):
+        await world.start_all()
+        for key in KEYS:
+            await put(world, "n1", key, "before", WriteQuorum(n=3, w=3, node_confirms=3))
+        for name in ("n3", "n6", "n9", "n12"):
+            world.crash(name, silent=True)
+        await until(lambda: all(len(n.view.reachable) == 8 for n in world.running()), within_s=30)
+        for number, key in enumerate(KEYS):
+            at = [*world.running()][number % 8].view.me
+            seen = seen_in(await get(world, at, key, replace(READ, pr=2, node_confirms=2)))
+            assert seen.values == {"before"}
+            await put(world, at, key, "after", replace(WRITE, pw=2), context=seen.context)
+            assert seen_in(await get(world, "n1", key, READ)).values == {"after"}
+        await put(world, "n1", KEYS[0], "three nodes", WriteQuorum(n=3, w=3))
+        with pytest.raises(QuorumError, match="node_confirms"):
+            await put(world, "n1", KEYS[0], "three machines", replace(WRITE, node_confirms=3))
+        with pytest.raises(QuorumError, match="node_confirms"):
+            await get(world, "n1", KEYS[0], replace(READ, node_confirms=3))
+        assert "machine m3" in (await health(world)).verdict.sentence
+
+    in_world(1, Options(nodes=12, seeds=3, shared=3), scenario)
+
+
+def test_a_node_that_fails_during_a_write_is_replaced_on_its_own_machine():
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3", silent=True)
+        keys = [key for key in KEYS if {"n1", "n3"} <= {*primaries(world.node("n1"), key)}]
+        quorum = replace(WRITE, node_confirms=3)
+        await asyncio.gather(*(put(world, "n1", key, "v", quorum) for key in keys))
+        assert keys
+        assert all(len(machines_of(world, holders(world, key))) == 3 for key in keys)
+
+    in_world(1, Options(nodes=6, shared=3), scenario)
+
+
+def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
+    async def scenario(world):
+        await asyncio.gather(world.start("n1"), world.start("n4"))
+        await world.all_well()
+        await world.start_all()
+        for nodes in world.node("n1").view.placement.replicas:
+            assert len(machines_of(world, nodes)) == 3
+
+    in_world(1, Options(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
+
+
+@pytest.mark.parametrize("settings", [{"machine": "n1"}, {"weight": 0}])
+def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(settings):
+    async def scenario(world):
+        await at_level_1(world)
+        await world.start(world.add_machine(**settings))
+        await asyncio.sleep(5)
+        status = await world.call("n1", lambda node: node.plans.status())
+        assert status.waiting == ["n4"]
+        assert "dynamo cluster upgrade" in status.waits[0].reason
+        with pytest.raises(BadRequest, match="level 2"):
+            await changed(world, Changes(join=["n4"]))
+        with pytest.raises(LevelTooLow):
+            await changed(world, Changes(weight={"n1": 0}))
+        await upgrade(world)
+        await world.all_well()
+        assert settings.items() <= world.node("n1").view.placement.members["n4"]._asdict().items()
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("gateway", ["n1", "n4"])
+def test_a_gateway_serves_and_holds_nothing(gateway):
+    async def scenario(world):
+        world.machines[gateway].settings = {"weight": 0}
+        await world.start_all()
+        world.crash("n2")
+        await until(lambda: world.thinks(gateway, "n2") != "up", within_s=10)
+        for key in KEYS[:8]:
+            await put(world, gateway, key, "v", WRITE)
+            assert seen_in(await get(world, gateway, key, READ)).values == {"v"}
+            assert gateway not in holders(world, key)
+        told = await health(world)
+        assert {one.node for one in told.nodes if one.state == "gateway"} == {gateway}
+        assert "all reads and writes" in told.verdict.next_failure
+
+        world.crash(gateway)
+        world.wipe(gateway)
+        await world.start_all()
+        await until(lambda: not world.machines[gateway].api.admin.unready(), within_s=30)
+        await delete(world, gateway, KEYS[0], READ, WRITE)
+        await until(lambda: not holders(world, KEYS[0]), within_s=60, every_s=1)
+        assert (await health(world)).verdict.tone == "ok"
+
+    cluster = replace(THREE.cluster, stragglers_s_max=2)
+    in_world(1, replace(THREE, nodes=4, cluster=cluster), scenario)
+
+
+def test_a_member_becomes_a_gateway_and_leaves():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEYS[0], "v", WriteQuorum(n=3, w=3))
+        gateway = max(holders(world, KEYS[0]))
+        await changed(world, Changes(weight={gateway: 0}))
+        await until(lambda: gateway not in holders(world, KEYS[0]), within_s=120, every_s=1)
+        assert seen_in(await get(world, gateway, KEYS[0], READ)).values == {"v"}
+        await changed(world, Changes(leave=[gateway]))
+        await until(lambda: world.node("n1").view.is_removed(gateway), within_s=60)
+
+    in_world(1, replace(THREE, nodes=4), scenario)
+
+
+def test_plans_beyond_the_limit_are_refused_at_once():
+    async def scenario(world):
+        await world.start_all()
+        asked = [
+            world.call("n1", lambda node: node.plans.plan(Changes()))
+            for _ in range(PLANNING_MAX + 1)
+        ]
+        answers = await asyncio.gather(*asked, return_exceptions=True)
+        assert sum(isinstance(answer, Overloaded) for answer in answers) == 1
+
+    in_world(1, replace(THREE, planning_s=1), scenario)

@@ -1,0 +1,92 @@
+"""Where nodes share machines, stand-ins avoid them and `node_confirms` counts them."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.cluster.placement import Seat
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.joint_quorum import read_tally, write_tally
+from dynamo.core.moves.transitions import founded
+from dynamo.core.quorum import ReadQuorum, Verdict, WriteQuorum
+
+MACHINES = {node: node[0] for node in ("a1", "a2", "b1", "b2", "c1")}
+SLOTS = [("a1", None), ("a2", None), ("b1", None)]
+
+moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}] * 2])
+
+
+@given(data=st.data(), machines=st.lists(st.sampled_from("abcd"), min_size=1, max_size=9))
+def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
+    seats = {f"n{i}": Seat(machine=machine) for i, machine in enumerate(machines)}
+    ring = Ring(8, founded(seats, 8, {b"type": 3}, born_ms=1))
+    up = data.draw(st.sets(st.sampled_from([*seats])))
+    for partition in range(8):
+        slots = ring.slots(partition, 3, up)
+        used = {seats[node].machine for node, _ in slots}
+        assert len({node for node, _ in slots}) == len(slots) == min(len(up), 3)
+        if len({*machines}) >= 3:
+            assert len(used) == min(len({seats[node].machine for node in up}), 3)
+
+
+def writing(sets, slots=SLOTS, machines=2):
+    tally = write_tally(WriteQuorum(n=3, w=2, node_confirms=machines), sets, MACHINES)
+    tally.asked_all(slots)
+    return tally
+
+
+@moving_or_not
+def test_two_copies_on_one_machine_confirm_once(sets):
+    tally = writing(sets)
+    tally.stored(primary=True, place="a1")
+    tally.stored(primary=True, place="a2")
+    assert tally.verdict is Verdict.PENDING
+    tally.stored(primary=True, place="b1")
+    assert tally.verdict is Verdict.MET
+
+
+@moving_or_not
+def test_a_write_that_can_ask_too_few_machines_is_lost_before_it_is_sent(sets):
+    tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")], machines=3)
+    assert tally.verdict is Verdict.LOST
+    assert tally.shortfall(before_sending=True) == ("node_confirms", 3, 2)
+
+
+@moving_or_not
+def test_the_machine_of_the_last_stand_in_counts(sets):
+    tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")])
+    tally.failed(primary=True, place="b1")
+    tally.replaced("a2", "c1")
+    tally.failed(primary=False, place="a2")
+    tally.stored(primary=True, place="a1")
+    assert tally.verdict is Verdict.PENDING
+    tally.stored(primary=False, place="a2")
+    assert tally.verdict is Verdict.MET
+
+
+def reading(sets, **quorum):
+    tally = read_tally(ReadQuorum(n=3, r=2, node_confirms=2, **quorum), sets, MACHINES)
+    tally.asked_all(SLOTS)
+    return tally
+
+
+@moving_or_not
+def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
+    tally = reading(sets)
+    for node, _ in SLOTS:
+        tally.found(primary=True, place=node)
+    assert tally.verdict is Verdict.MET
+    tally.retracted(primary=True, place="b1")
+    assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("node_confirms", 2, 1))
+
+
+@moving_or_not
+@pytest.mark.parametrize("notfound_ok", [True, False])
+@pytest.mark.parametrize("last", ["missing", "failed"])
+def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_ok, last):
+    tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
+    tally.missing(primary=True, place="a1")
+    tally.missing(primary=True, place="a2")
+    assert tally.verdict is Verdict.PENDING
+    getattr(tally, last)(primary=True, place="b1")
+    assert (tally.verdict is Verdict.MET or tally.only_not_found) == (last == "missing")
