@@ -171,7 +171,13 @@ class Assembly(ABC):
         self._own = self._make_own_record()
         self._restore = self._make_restore(backup)
         self.dispatch: Dispatch = Dispatch(
-            self.view, self._epochs, self._transfer, self._own, self._restore, self.witnesses
+            self.view,
+            self._epochs,
+            self._transfer,
+            self._own,
+            self._restore,
+            self.witnesses,
+            self.replica.fetcher,
         )
         self._send = self.dispatch.send
         publisher = Publisher(self.view, self._memory, self.links.gossip)

@@ -6,11 +6,13 @@ nothing but what this file promises.
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
 from dynamo.errors import StorageError
+
+_T = TypeVar("_T")
 
 
 class Table(enum.StrEnum):
@@ -97,7 +99,12 @@ class Engine(Protocol):
         * A batch that did not fit (disk, quota or map full) fails alone; later ones may succeed.
         * Data leaves a reserve free, for batches that add none: those that change only `META`, or
           make values smaller. So a full node still votes, learns placements, and drops keys.
+
+    Attributes:
+        is_cold: reads often have to wait for the disk, so they should be prefetched.
     """
+
+    is_cold: bool
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The committed value, or None.
@@ -119,6 +126,14 @@ class Engine(Protocol):
 
         The result ends early once its values have more than `bytes_max` bytes together, but never
         before the first pair.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        ...
+
+    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        """The keys of a `scan`, without reading their values.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -154,6 +169,20 @@ class Engine(Protocol):
         """As `prefetch`, for a `scan` with these arguments."""
         ...
 
+    def read(
+        self,
+        table: Table,
+        key: bytes,
+        convert: Callable[[bytes | memoryview], _T],
+        on_done: Callable[[_T | None], None],
+    ) -> None:
+        """Read a large value off the loop, and `convert` it there, which must keep no view of it.
+
+        `on_done` gets the result, perhaps at once; None if there is no value, or it cannot be read
+        now. Later batches may have replaced the value by then.
+        """
+        ...
+
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         """Store `batch` atomically and durably, then call `on_commit`.
 
@@ -183,5 +212,8 @@ class Engine(Protocol):
         ...
 
     async def close(self) -> None:
-        """Commit what is queued, then release the directory. No calls afterwards."""
+        """Commit what is queued, then release the directory. No calls afterwards.
+
+        Reads that are under way do not call their `on_done`.
+        """
         ...

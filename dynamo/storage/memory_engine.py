@@ -16,10 +16,13 @@ import random
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import TypeVar
 
 from dynamo.errors import CommitFailed, NoRoom, StorageError
 from dynamo.storage.commits import Commit, CommitQueue, added_bytes
 from dynamo.storage.engine import CommitCounts, OnCommit, Operation, Put, Size, Table
+
+_T = TypeVar("_T")
 
 
 class Disk:
@@ -130,7 +133,12 @@ class Fault(enum.Enum):
 
 
 class MemoryEngine:
-    """An `Engine` over a `Disk`."""
+    """An `Engine` over a `Disk`.
+
+    Attributes:
+        is_cold: while it is set, reads off the loop take time. Otherwise they end at once.
+        read_s: how long the next of them takes, in seconds.
+    """
 
     def __init__(
         self,
@@ -146,6 +154,8 @@ class MemoryEngine:
             delay_s: how long the next group takes, in seconds.
             queued_bytes_max: as for the real engine.
         """
+        self.is_cold = False
+        self.read_s: Callable[[], float] = lambda: 0.001
         self._disk = disk
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
@@ -177,13 +187,16 @@ class MemoryEngine:
         before = itertools.accumulate((len(value) for _, value in rows), initial=0)
         return [row for row, size in zip(rows, before, strict=False) if size <= bytes_max]
 
+    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        return [key for key, _ in self._disk.scan(table, start, stop, limit)]
+
     def count(self, table: Table) -> int:
         return self._disk.count(table)
 
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
-        on_done()
+        self._after_reading(on_done)
 
     def prefetch_range(
         self,
@@ -194,7 +207,24 @@ class MemoryEngine:
         bytes_max: int,
         on_done: Callable[[], None],
     ) -> None:
-        on_done()
+        self._after_reading(on_done)
+
+    def read(
+        self,
+        table: Table,
+        key: bytes,
+        convert: Callable[[bytes | memoryview], _T],
+        on_done: Callable[[_T | None], None],
+    ) -> None:
+        value = self._disk.get(table, key)
+        self._after_reading(lambda: on_done(None if value is None else convert(value)))
+
+    def _after_reading(self, on_done: Callable[[], None]) -> None:
+        if self.is_cold:
+            loop = asyncio.get_running_loop()
+            loop.call_later(self.read_s(), lambda: None if self._is_closing else on_done())
+        else:
+            on_done()
 
     def commit(self, batch: Sequence[Operation], on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"

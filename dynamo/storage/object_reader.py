@@ -11,11 +11,15 @@ must not leave its key out.
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
 
+from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
+from dynamo.storage.fetching import Fetcher
+from dynamo.storage.large_objects import LargeObjects
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of, unseal
+from dynamo.storage.tree_index import TreeIndex
 
 _TABLE = Table.OBJECTS
 
@@ -26,6 +30,8 @@ class ObjectReader:
     Attributes:
         corrupted: how many records were found lost.
         mended: how many of them were replaced since, by another replica's copy or by a new write.
+        large: which objects are large.
+        fetcher: reads objects off the loop, ahead of the methods here.
     """
 
     def __init__(
@@ -40,7 +46,14 @@ class ObjectReader:
             engine: where they are.
             partition_of: the partition of an encoded key.
             on_loss: told the place of each record that is found lost.
+
+        Raises:
+            StorageError: the disk cannot be read.
         """
+        index = TreeIndex(engine, partition_of)
+        self.large = LargeObjects(engine, index)
+        self.fetcher = Fetcher(engine, self.large, index, self._place)
+        self._fetched = self.fetcher.states
         self.corrupted = 0
         self.mended = 0
         self._engine = engine
@@ -65,7 +78,22 @@ class ObjectReader:
         """
         return self._committed(self._place(key))
 
+    def clock(self, key: bytes) -> bytes | None:
+        """The encoded clock of what `get` returns. A large object is not read for it.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        if self.large.exist and not self.is_lost(key) and (clock := self.large.clock(key)):
+            return clock
+        state = self._committed(self._place(key))
+        return state and clock_of(state)
+
     def _committed(self, place: bytes) -> bytes | None:
+        if self._fetched and place in self._fetched:
+            key, state = self._fetched[place]
+            if clock_of(state) == self.large.clock(key):
+                return state
         record = self._engine.get(_TABLE, place)
         if record is None:
             return None
@@ -116,6 +144,30 @@ class ObjectReader:
             StorageError: the disk cannot be read.
         """
         return self._page(*_range_of(partition, bucket, after), limit)
+
+    def places(self, partition: int, after: bytes, limit: int) -> list[bytes]:
+        """The places of a partition's next records, behind the place `after`. None is read.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        start, stop = _range_of(partition, b"", b"")
+        places = self._engine.keys(_TABLE, after or start, stop, limit + 1)
+        return [place for place in places if place != after][:limit]
+
+    async def key_at(self, place: bytes) -> bytes | None:
+        """The key of a record. It is read only if its place does not tell; None if it is lost.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        key = place[PARTITION_BYTES:]
+        if self._place(key) == place:
+            return key
+        found = await self.fetcher.record_at(place)
+        if found is None and (record := self._engine.get(_TABLE, place)) is not None:
+            found = self._unseal(place, record)
+        return found and found[0]
 
     def listed(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
         """As `keys`, but with the lost keys, whose state is b"".

@@ -77,7 +77,7 @@ class ObjectStore(ObjectReader):
         """
         super().__init__(engine, partition_of, self._in_doubt)
         self._minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
-        self._companions = companions
+        self._companions = [*companions, self.large]
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
 
@@ -101,6 +101,13 @@ class ObjectStore(ObjectReader):
         place = self._place(key)
         pending = self._pending.get(place)
         return self._committed(place) if pending is None else pending[0] or None
+
+    def inspect(self, key: bytes) -> bytes | None:
+        """`get`, which also corrects what `large` says of the key."""
+        state = self.get(key)
+        if self._place(key) not in self._pending:
+            self.large.correct(key, state or b"")
+        return state
 
     def after_newest(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""

@@ -19,7 +19,7 @@ short bursts of errors, but errors below a file system damage whole sectors or p
 import hashlib
 from zlib import crc32
 
-from mmh3 import hash_bytes
+from mmh3 import hash_bytes, mmh3_x64_128
 
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -33,6 +33,7 @@ CUT_BYTES = KEY_BYTES_MAX - _DIGEST_BYTES
 
 _CHECKSUM_BYTES = 8
 _LENGTH_BYTES = 2
+_STEP_BYTES = 2**18
 
 
 def partition_prefix(partition: int) -> bytes:
@@ -80,3 +81,26 @@ def unseal(place: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes, bytes
         return place[prefix_bytes:], body
     key_end = _LENGTH_BYTES + int.from_bytes(body[:_LENGTH_BYTES], "big")
     return body[_LENGTH_BYTES:key_end], body[key_end:]
+
+
+def unseal_in_steps(
+    place: bytes, prefix_bytes: int, record: bytes | memoryview
+) -> tuple[bytes, bytes] | None:
+    """`unseal` for a large record in a thread; None if it is damaged.
+
+    To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
+    20 ms. `join` releases it.
+    """
+    key, start = place[prefix_bytes:], _CHECKSUM_BYTES
+    if len(place) == KEY_BYTES_MAX:
+        key_start = start + _LENGTH_BYTES
+        start = key_start + int.from_bytes(record[start:key_start], "big")
+        key = bytes(record[key_start:start])
+    checksum = mmh3_x64_128(seed=crc32(place))
+    checksum.update(bytes(record[_CHECKSUM_BYTES:start]))
+    pieces = [bytes(record[at : at + _STEP_BYTES]) for at in range(start, len(record), _STEP_BYTES)]
+    for piece in pieces:
+        checksum.update(piece)
+    if checksum.digest()[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
+        return None
+    return key, b"".join(pieces)

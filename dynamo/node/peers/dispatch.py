@@ -22,11 +22,13 @@ from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Asked, Handlers, Part, merged
+from dynamo.node.peers.cold_reads import holds_back
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Fence, Request
 from dynamo.rpc.server import Respond
+from dynamo.storage.fetching import Fetcher
 
 
 class Dispatch:
@@ -40,6 +42,7 @@ class Dispatch:
         own: OwnRecord,
         restore: Restore,
         witnesses: Witnesses,
+        fetcher: Fetcher,
     ) -> None:
         self._view = view
         self._epochs = epochs
@@ -47,6 +50,7 @@ class Dispatch:
         self._own = own
         self._restore = restore
         self._witnesses = witnesses
+        self._fetcher = fetcher
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -60,6 +64,14 @@ class Dispatch:
         self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
     ) -> None:
         """Answer a peer. If this raises an error, it becomes the answer."""
+        asked = Asked(peer, deadline_s, respond)
+        if not (
+            self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer)
+        ):
+            self._answer(request, asked)
+
+    def _answer(self, request: Request[Any], asked: Asked) -> None:
+        peer = asked.node
         if request.is_write:
             if self._view.is_removed(peer):
                 # Release 0.1.0 passes the gate, and may send data that was deleted since.
@@ -71,7 +83,7 @@ class Dispatch:
         if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
             raise self._witnesses.refusal()
         self._epochs.check(request)
-        self._handlers_for_peers[type(request)](request, Asked(peer, deadline_s, respond))
+        self._handlers_for_peers[type(request)](request, asked)
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -85,8 +97,13 @@ class Dispatch:
             self._transfer.send(node, request, timeout_s, on_reply)
             return
         asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        if self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer_own):
+            return
         try:
-            self._epochs.check(request)
-            self._handlers[type(request)](request, asked)
+            self._answer_own(request, asked)
         except DynamoError as error:
             self._loop.call_soon(on_reply, node, error)
+
+    def _answer_own(self, request: Request[Any], asked: Asked) -> None:
+        self._epochs.check(request)
+        self._handlers[type(request)](request, asked)

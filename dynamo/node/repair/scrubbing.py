@@ -49,6 +49,8 @@ RATE_MAX = 500.0
 COALESCE_S = 0.05
 """Time to collect doubts, to check them together: a full disk fails a thousand commits at once."""
 
+FETCH_S_MAX = 60.0
+
 RETRY_S = 1.0
 """Pause after a failure."""
 
@@ -165,22 +167,28 @@ class Scrubbing(Part):
             StorageError: the disk failed.
             Overloaded: too many writes wait for the disk.
         """
-        after = b""
-        more = True
+        objects, after, more = self._objects, b"", True
         while more:
             entries, more = self._trees.index.page(partition, after, OBJECTS_AT_ONCE)
+            await self._fetch([key for _, key, _ in entries if key and key not in objects.large])
             for entry in entries:
                 await self._check_entry(entry)
                 after = entry.place
             await self._pace(len(entries), rate_max)
         after = b""
-        more = True
-        while more:
-            found, more = self._objects.keys(partition, b"", after, OBJECTS_AT_ONCE)
-            for key, _ in found:
+        while places := objects.places(partition, after, OBJECTS_AT_ONCE):
+            keys = [await objects.key_at(place) for place in places]
+            if unindexed := [key for key in keys if key and not self._trees.index.holds(key)]:
+                await self._fetch(unindexed)
+            for key in unindexed:
                 await self._check(key)
-                after = key
-            await self._pace(len(found), rate_max)
+            after = places[-1]
+            await self._pace(len(places), rate_max)
+
+    async def _fetch(self, keys: Sequence[bytes]) -> None:
+        until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
+        if not await self._objects.fetcher.fetched(keys, until_s):
+            raise StorageError(f"the disk has not answered for {FETCH_S_MAX:.0f} s")
 
     async def _pace(self, rows: int, rate_max: float) -> None:
         self.rows += rows
@@ -203,7 +211,9 @@ class Scrubbing(Part):
         Both are read from disk. A write that is being committed may show in only one of them, so a
         difference is checked again after the commit.
         """
-        if self._trees.index.is_right(key, self._objects.get(key)):
+        if key in self._objects.large:
+            await self._fetch([key])
+        if self._trees.index.is_right(key, self._objects.inspect(key)):
             return
         with contextlib.suppress(StorageError):
             await committed(lambda on_commit: self._objects.after_newest(key, on_commit))

@@ -4,7 +4,6 @@ from collections.abc import Sized
 from contextlib import suppress
 from functools import partial
 
-from dynamo.core.codec import clock_of
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.part import Handlers, Part, answered_by
@@ -47,9 +46,7 @@ class BatchAnswers(Part):
         found: list[bytes] = []
         skipped = []
         for key, version_only in zip(request.keys, request.version_only, strict=True):
-            data = own_copy(key)
-            if data and version_only:
-                data = clock_of(data)
+            data = own_copy(key, version_only)
             if data is None or len(data) > room_bytes:
                 skipped.append(len(found))
                 data = b""

@@ -47,6 +47,7 @@ class Replica(Part):
         partitions: int,
         refill: Refill | None = None,
     ) -> None:
+        self.fetcher = objects.fetcher
         self._objects = objects
         self._hints = hints
         self._counters = counters
@@ -140,31 +141,39 @@ class Replica(Part):
             Corrupted: the record is damaged.
             StorageError: the disk cannot be read.
         """
-        key = request.key
-        state = self._state(key, _primary_of(request) if request.stands_in_for else None)
+        key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
+        data = self._held(key, hint_for, request.version_only)
         refill = None if request.stands_in_for else self._refill
-        may_lack = refill is not None and refill.may_lack(key)
-        return Held(clock_of(state) if request.version_only else state, may_lack)
+        return Held(data, refill is not None and refill.may_lack(key))
 
-    def own_copy(self, key: bytes) -> bytes | None:
-        """The state of a key, or `MISSING`. None if it would not count for a read; see `get`."""
+    def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
+        """The state or the clock of a key, or `MISSING`.
+
+        None if the key has to be asked for by `ReplicaGet`: the answer would not count for a read,
+        or would have to wait for the disk.
+        """
         if self._refill is not None and self._refill.may_lack(key):
             return None
+        if self.fetcher.would_wait(key, version_only):
+            return None
         try:
-            return self._state(key, None)
+            return self._held(key, None, version_only)
         except StorageError:
             return None
 
-    def _state(self, key: bytes, hint_for: NodeId | None) -> bytes:
+    def _held(self, key: bytes, hint_for: NodeId | None, version_only: bool) -> bytes:
         self._counters.vnode_gets += 1
         try:
-            state = self._objects.get(key) if hint_for is None else self._hints.get(hint_for, key)
+            if hint_for is not None:
+                hint = self._hints.get(hint_for, key) or MISSING
+                return clock_of(hint) if version_only else hint
+            data = self._objects.clock(key) if version_only else self._objects.get(key)
         except StorageError as error:
             self._count_failed_read(error)
             raise
-        if state is not None:
-            return state
-        if hint_for is None and self._objects.is_lost(key):
+        if data is not None:
+            return data
+        if self._objects.is_lost(key):
             # MISSING would count as an answer to a read, but this replica may have had a value.
             raise Corrupted("the record of the key is damaged")
         return MISSING

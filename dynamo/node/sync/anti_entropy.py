@@ -15,7 +15,6 @@ import logging
 import random
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.core.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
 from dynamo.errors import (
@@ -249,8 +248,7 @@ class AntiEntropy(Part):
                 self._trees.check_later(key, self._objects.get(key))
 
     def _clock(self, key: bytes) -> Clock:
-        state = self._objects.get(key)
-        return Clock(entries={}) if state is None else decode_clock(clock_of(state))
+        return held_clock(self._objects.clock(key) or b"")
 
     async def _clock_at(self, peer: NodeId, key: bytes) -> Clock:
         asked = ReplicaGet(key, "", True)
@@ -265,6 +263,11 @@ class AntiEntropy(Part):
         self._counters.exchange_keys_pulled += pulled
 
     async def _push(self, peer: NodeId, key: bytes) -> None:
+        fetcher, now_s = self._objects.fetcher, asyncio.get_running_loop().time()
+        if fetcher.would_wait(key) and not await fetcher.fetched(
+            [key], now_s + self._call_timeout_s
+        ):
+            return  # the next comparison finds it again
         state = self._objects.get(key)
         if state is None:
             return

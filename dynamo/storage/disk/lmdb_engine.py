@@ -1,9 +1,9 @@
 """The engine on a real disk: a write-ahead log before LMDB, with group commit in a thread.
 
-Reads run on the event loop. Writes run in a thread, one group of batches at a time, because a flush
-takes up to milliseconds, for which the loop must not stand still. The two take turns: the thread
-makes a group durable (`log/logged_store.py`), then the loop lets reads see it (`log/overlay.py`)
-and hands over the next.
+Reads run on the event loop, or ahead of it in threads (`readers.py`). Writes run in a thread, one
+group of batches at a time, because a flush takes up to milliseconds, for which the loop must not
+stand still. The two take turns: the thread makes a group durable (`log/logged_store.py`), then the
+loop lets reads see it (`log/overlay.py`) and hands over the next.
 """
 
 import asyncio
@@ -11,11 +11,10 @@ import queue
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
 import lmdb
 
@@ -26,6 +25,7 @@ from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
+from dynamo.storage.disk.readers import Readers
 from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size, Table
 
 Durability = Literal["fsync", "os"]
@@ -48,7 +48,7 @@ _GROUP_BYTES_MAX: Final = 2**22
 
 _LOG_LIMITS: Final = LogLimits()
 
-_PREFETCHES_MAX = 64
+_T = TypeVar("_T")
 
 
 class LmdbEngine:
@@ -90,6 +90,7 @@ class LmdbEngine:
             raise StartupError(f"the store in {path} cannot be opened: {error}") from error
         self._overlay = overlay = self._store.overlay
         self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
+        self.keys = overlay.keys
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
         self._queue = CommitQueue(queued_bytes_max)
@@ -103,8 +104,8 @@ class LmdbEngine:
         self._groups: queue.SimpleQueue[list[Commit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
-        self._reader = ThreadPoolExecutor(1, "prefetch")
-        self._prefetches = 0
+        self.is_cold = False
+        self._readers = Readers(partial(setattr, self, "is_cold"))
 
     @property
     def failure(self) -> StorageError | None:
@@ -113,7 +114,7 @@ class LmdbEngine:
     def prefetch(
         self, table: Table, keys: Sequence[bytes], bytes_max: int, on_done: Callable[[], None]
     ) -> None:
-        self._prefetch(partial(self._lmdb.touch, table, keys, bytes_max), on_done)
+        self._readers.run(partial(self._lmdb.touch, table, keys, bytes_max), lambda _: on_done())
 
     def prefetch_range(
         self,
@@ -125,19 +126,16 @@ class LmdbEngine:
         on_done: Callable[[], None],
     ) -> None:
         touch = partial(self._lmdb.touch_range, table, start, stop, limit, bytes_max)
-        self._prefetch(touch, on_done)
+        self._readers.run(touch, lambda _: on_done())
 
-    def _prefetch(self, touch: Callable[[], None], on_done: Callable[[], None]) -> None:
-        if self._is_closing or self._prefetches >= _PREFETCHES_MAX:
-            on_done()
-            return
-
-        def ended(_: object) -> None:
-            self._prefetches -= 1
-            on_done()
-
-        self._prefetches += 1
-        self._loop.run_in_executor(self._reader, touch).add_done_callback(ended)
+    def read(
+        self,
+        table: Table,
+        key: bytes,
+        convert: Callable[[bytes | memoryview], _T],
+        on_done: Callable[[_T | None], None],
+    ) -> None:
+        self._readers.run(self._overlay.reading(table, key, convert), on_done)
 
     def commit(self, batch: Batch, on_commit: OnCommit) -> None:
         assert not self._is_closing, "commit after close"
@@ -168,11 +166,11 @@ class LmdbEngine:
     async def close(self) -> None:
         self._is_closing = True
         self._rest_timer.cancel()
+        self._readers.close()
         if not self._is_group_under_way:
             self._groups.put(None)
         await asyncio.shield(self._closed)
         self._writer.join()
-        self._reader.shutdown(cancel_futures=True)
         self._lmdb.close()
 
     def _start_group(self) -> None:

@@ -5,11 +5,12 @@ reusing pages that are freed later. Beside the tables the store keeps the mark o
 """
 
 import errno
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import os
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice, takewhile
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import lmdb
 
@@ -17,6 +18,7 @@ from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
 from dynamo.storage.disk.files import NO_ROOM_CODES
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_store, reserve_lock
+from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
 from dynamo.storage.disk.lmdb_room import Room, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
 from dynamo.storage.records import seal, unseal
@@ -26,6 +28,10 @@ Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
 
 _MARK_KEY: Final = b"mark"
 _GENERATION_BYTES: Final = 8
+_READ_AHEAD_BYTES_MIN: Final = 2**14
+
+_T = TypeVar("_T")
+_Cursor: TypeAlias = "lmdb.Cursor[Any]"
 
 
 class LogMark(NamedTuple):
@@ -108,6 +114,9 @@ class LmdbStore:
             with self._env.begin() as reading:
                 self.room = Room(self._env, data, self._used_bytes(reading))
             opened.callback(self.room.close)
+            self._page_bytes: int = self._env.stat()["psize"]
+            self._file = os.open(data, os.O_RDONLY)
+            opened.callback(os.close, self._file)
             self.close = opened.pop_all().close
 
     def get(self, table: Table, key: bytes) -> bytes | None:
@@ -121,38 +130,62 @@ class LmdbStore:
         except lmdb.Error as error:
             raise _unreadable(table, error) from error
 
+    def has(self, table: Table, key: bytes) -> bool:
+        """Whether a key has a value, which is not read."""
+        with self._cursor(table) as cursor:
+            return bool(cursor.set_key(key))
+
+    def read(self, table: Table, key: bytes, convert: Callable[[memoryview], _T]) -> _T | None:
+        """What `convert` makes of a view of a value, or None."""
+        with self._cursor(table) as cursor:
+            return convert(self._value_at(cursor)) if cursor.set_key(key) else None
+
     def touch(self, table: Table, keys: Iterable[bytes], bytes_max: int) -> None:
         """Bring values into the system's cache. Other threads run while the disk is read."""
-        with suppress(lmdb.Error), self._env.begin(self._tables[table], buffers=True) as reading:
-            for key in keys:
-                if (bytes_max := bytes_max - len(reading.get(key) or b"")) < 0:
-                    return
+        with self._cursor(table) as cursor:
+            self._touch(cursor, filter(cursor.set_key, keys), bytes_max)
 
     def touch_range(
         self, table: Table, start: bytes, stop: bytes | None, limit: int, bytes_max: int
     ) -> None:
         """As `touch`, for the first pairs with start <= key < stop (None: to the end)."""
-        with suppress(lmdb.Error), self._env.begin(self._tables[table], buffers=True) as reading:
-            cursor = reading.cursor()
-            keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
-            for key in islice(keys, limit):
-                if stop is not None and bytes(key) >= stop:
-                    return
-                if (bytes_max := bytes_max - len(cursor.value())) < 0:
-                    return
+        with self._cursor(table) as cursor:
+            self._touch(cursor, islice(_keys_between(cursor, start, stop), limit), bytes_max)
+
+    def _touch(self, cursor: _Cursor, keys: Iterable[bytes], bytes_max: int) -> None:
+        for _ in keys:
+            if (bytes_max := bytes_max - len(self._value_at(cursor))) < 0:
+                return
+
+    def _value_at(self, cursor: _Cursor) -> memoryview:
+        extent = extent_of(cursor.key(), self._page_bytes)
+        if len(extent) >= _READ_AHEAD_BYTES_MIN:
+            with suppress(OSError):  # the map reports it
+                read_ahead(self._file, extent)
+        value: memoryview = cursor.value()
+        return value
+
+    @contextmanager
+    def _cursor(self, table: Table, *, buffers: bool = True) -> Iterator[_Cursor]:
+        db = self._tables[table]
+        try:
+            reading = self._env.begin(db, buffers=True) if buffers else self._env.begin(db)
+            with reading, reading.cursor() as cursor:
+                yield cursor
+        except lmdb.Error as error:
+            raise _unreadable(table, error) from error
 
     @contextmanager
     def rows(
-        self, table: Table, start: bytes, stop: bytes | None
+        self, table: Table, start: bytes, stop: bytes | None, *, values: bool = True
     ) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        """The pairs with start <= key < stop (None: to the end), read as they are taken."""
-        try:
-            with self._env.begin(self._tables[table]) as reading, reading.cursor() as cursor:
-                keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
-                wanted = keys if stop is None else takewhile(stop.__gt__, keys)
-                yield ((key, cursor.value()) for key in wanted)
-        except lmdb.Error as error:
-            raise _unreadable(table, error) from error
+        """The pairs with start <= key < stop (None: to the end), read as they are taken.
+
+        Without `values`, each value is b"".
+        """
+        with self._cursor(table, buffers=False) as cursor:
+            value = cursor.value if values else bytes
+            yield ((key, value()) for key in _keys_between(cursor, start, stop))
 
     def count(self, table: Table, changes: Mapping[bytes, bytes | None]) -> int:
         """How many pairs a table would have after some changes."""
@@ -222,6 +255,12 @@ class LmdbStore:
             return False
         code = getattr(error, "code", None)
         return code in NO_ROOM_CODES or (code == errno.EIO and not self.room.can_grow())
+
+
+def _keys_between(cursor: _Cursor, start: bytes, stop: bytes | None) -> Iterable[bytes]:
+    """Moves the cursor to each key with start <= key < stop (None: to the end)."""
+    keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
+    return keys if stop is None else takewhile(stop.__gt__, map(bytes, keys))
 
 
 def _unreadable(table: Table, error: lmdb.Error) -> StorageError:

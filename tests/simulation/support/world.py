@@ -64,6 +64,7 @@ class Options:
         planning_s: how long it takes to compute a placement.
         partitions: of the cluster.
         commit_s: a commit takes between these.
+        read_s: if given, the stores are cold, and a read off the loop takes between these.
         clocks_ms: how far the clocks on the walls are apart at most.
         weather: latencies between machines.
         cluster: what else all nodes have in common.
@@ -78,6 +79,7 @@ class Options:
     planning_s: float = 0.0
     partitions: int = 32
     commit_s: tuple[float, float] = (0.0005, 0.005)
+    read_s: tuple[float, float] | None = None
     clocks_ms: int = 0
     weather: Weather = field(default_factory=Weather)
     cluster: ClusterConfig = field(default_factory=ClusterConfig)
@@ -220,6 +222,8 @@ class World:
             delay_s=lambda: disk_rng.uniform(*self.options.commit_s),
             queued_bytes_max=self.options.settings.queued_bytes_max,
         )
+        if read_s := self.options.read_s:
+            engine.is_cold, engine.read_s = True, lambda: disk_rng.uniform(*read_s)
         machine.engine = engine
 
         async def boot() -> None:

@@ -8,6 +8,7 @@ from dynamo.core.ids import Actor, Key, encode_key
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.storage.engine import Put, Table
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 
@@ -52,6 +53,36 @@ def texts(encoded):
     """The live values of encoded siblings, tombstones too."""
     assert encoded is not None
     return sorted(live for _, live in decode_siblings(encoded).dots())
+
+
+def objects_read_on_loop(engine):
+    """A list that gets the place of each object that the event loop would wait for from now on.
+
+    Those are the large ones, and those that no prefetch has brought.
+    """
+    places, cached = [], set()
+    get, scan, prefetch = engine.get, engine.scan, engine.prefetch
+
+    def note(table, place, record):
+        if table is Table.OBJECTS and (place not in cached or len(record) >= LARGE_BYTES_MIN):
+            places.append(place)
+
+    def noted_get(table, place):
+        record = get(table, place)
+        note(table, place, record or b"")
+        return record
+
+    def noted_scan(table, *bounds):
+        rows = scan(table, *bounds)
+        for row in rows:
+            note(table, *row)
+        return rows
+
+    def noted_prefetch(table, keys, bytes_max, on_done):
+        prefetch(table, keys, bytes_max, lambda: (cached.update(keys), on_done()))
+
+    engine.get, engine.scan, engine.prefetch = noted_get, noted_scan, noted_prefetch
+    return places
 
 
 class Told:

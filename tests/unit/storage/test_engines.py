@@ -63,6 +63,19 @@ async def test_the_prefetch_of_any_range_ends(engine, start, stop):
     await asyncio.wait_for(end.wait(), 30)
 
 
+async def test_a_read_off_the_loop_converts_the_committed_value(engine):
+    async def read(key):
+        found = asyncio.get_running_loop().create_future()
+        engine.read(OBJECTS, key, bytes, found.set_result)
+        return await found
+
+    large = bytes(range(256)) * 5000
+    await committed(engine, Put(OBJECTS, b"k", large), Put(OBJECTS, b"gone", b"1"))
+    await committed(engine, Delete(OBJECTS, b"gone"))
+    assert [await read(key) for key in (b"k", b"gone", b"never")] == [large, None, None]
+    assert engine.keys(OBJECTS, b"", None, 10) == [b"k"]
+
+
 async def test_operations_of_a_batch_are_done_in_order(engine):
     await committed(
         engine,

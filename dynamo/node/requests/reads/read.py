@@ -253,6 +253,8 @@ class Read:
         merged = self._copies.merged()
         if isinstance(merged, Siblings):
             return merged
+        if self._awaits_object and self._object_from == {self._env.me}:
+            return None  # from the own disk, which no peer would be quicker than
         if self._object_timer is None:
             self._object_timer = self._env.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:

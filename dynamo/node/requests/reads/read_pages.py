@@ -44,6 +44,7 @@ class ReadPages:
         self, keys: Sequence[bytes], quorum: ReadQuorum, until_s: float
     ) -> dict[bytes, Siblings]:
         """The states of those encoded keys that the page decides."""
+        await self._replica.fetcher.for_page(keys, until_s)
         me, epoch, room_bytes = self._env.me, self._view.ring.epoch, _OWN_BYTES_MAX
         chosen: list[tuple[bytes, Route, Choice]] = []
         own: dict[bytes, bytes] = {}

@@ -95,6 +95,7 @@ class Updater:
         sends_until_s = self._clock_s() + env.stragglers_s_max
         until_s = min(request.deadline_s, sends_until_s)
         found = await self._read_before(request, until_s)
+        await writer.fetch(request.key, until_s)
         if self._clock_s() >= until_s:
             raise DeadlineExceeded(definite=True)
         updated, minted_by, is_changed = updates.Updated(found, []), Actor(b""), False

@@ -43,7 +43,8 @@ class WritePages:
 
     async def write(self, puts: Sequence[ClientWrite], until_s: float) -> list[Finish | None]:
         """Make the writes that can share a page. None for each that has met its quorum."""
-        env, writer = self._env, self._writer
+        env, writer, fetcher = self._env, self._writer, self._replica.fetcher
+        await fetcher.for_page((put.key for put in puts), until_s)
         left: list[Finish | None] = [writer.write] * len(puts)
         if env.loop.time() >= until_s:
             return left
@@ -55,6 +56,7 @@ class WritePages:
             if (route := writer.route_of(put)).is_coordinator(env.me)
             and len(put.value) <= bytes_max
             and not isinstance(put.context, Heads)
+            and not fetcher.would_wait(put.key)
         ]
         if not own:
             return left

@@ -178,6 +178,9 @@ class Writer:
         if isinstance(put.context, Heads):
             put.context = await self.whole(put.key, put.context, put.quorum, put.deadline_s)
             route = self.route_of(put)  # other nodes may be reachable now
+        if self._replica.fetcher.would_wait(put.key):
+            await self.fetch(put.key, put.deadline_s)
+            route = self.route_of(put)
         env, versions, now_s = self._env, self._versions, self._clock_s()
         if now_s >= put.deadline_s:
             raise DeadlineExceeded(definite=True)  # nothing was sent
@@ -189,6 +192,16 @@ class Writer:
             partial(versions.detached, put),
         )
         return Written(acks, readable(state, env.me, acks) if put.return_state else None)
+
+    async def fetch(self, key: bytes, until_s: float) -> None:
+        """Have the own copy read off the loop if it is cold or large, just before it is changed.
+
+        Raises:
+            DeadlineExceeded: the disk was too slow; definite.
+        """
+        fetcher = self._replica.fetcher
+        if fetcher.would_wait(key) and not await fetcher.fetched([key], until_s):
+            raise DeadlineExceeded(definite=True)
 
     def replicate(
         self,

@@ -5,12 +5,16 @@ read takes the memtables first and looks into LMDB then. So it never sees a chec
 """
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TypeVar
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, overlaid
 from dynamo.storage.engine import Batch, Put, Table
+
+_T = TypeVar("_T")
 
 
 class Overlay:
@@ -35,6 +39,26 @@ class Overlay:
                 return values[key]
         return self._store.get(table, key)
 
+    def reading(
+        self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]
+    ) -> Callable[[], _T | None]:
+        """The work of `Engine.read`, which any thread may do."""
+        for memtable in self.memtables:
+            if key in memtable.values[table]:
+                value = memtable.values[table][key]
+                return (lambda: None) if value is None else partial(convert, memoryview(value))
+        return partial(self._store.read, table, key, convert)
+
+    def _has(self, table: Table, key: bytes) -> bool:
+        for memtable in self.memtables:
+            if key in memtable.values[table]:
+                return memtable.values[table][key] is not None
+        return self._store.has(table, key)
+
+    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        """As `Engine.keys`."""
+        return [key for key, _ in self.scan(table, start, stop, limit, values=False)]
+
     def scan(
         self,
         table: Table,
@@ -42,6 +66,8 @@ class Overlay:
         stop: bytes | None,
         limit: int,
         bytes_max: int | None = None,
+        *,
+        values: bool = True,
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
         found: list[tuple[bytes, bytes]] = []
@@ -49,7 +75,7 @@ class Overlay:
         if limit <= 0:
             return found
         memtables = self.memtables
-        with self._store.rows(table, start, stop) as stored:
+        with self._store.rows(table, start, stop, values=values) as stored:
             rows: Iterable[Row] = stored
             for memtable in reversed(memtables):
                 if memtable.values[table]:
@@ -102,4 +128,4 @@ class Overlay:
             if one.table in counts
         }
         for (table, key), is_there in exists.items():
-            counts[table] += is_there - (self.get(table, key) is not None)
+            counts[table] += is_there - self._has(table, key)

@@ -17,6 +17,7 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubbing
 from dynamo.node.repair.scrubbing import Scrubbing
 from dynamo.storage.engine import Delete, Put, Table
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of
@@ -24,7 +25,7 @@ from dynamo.storage.trees import Trees
 from tests.search import sized
 from tests.simulation.support.loop import simulate
 from tests.simulation.support.world import until
-from tests.unit.storage.samples import A, Told, blind, key, state
+from tests.unit.storage.samples import A, Told, blind, key, objects_read_on_loop, state
 
 PARTITIONS = 4
 KEYS = [key(b"k%d" % number, bucket) for bucket in (b"three", b"two") for number in range(8)]
@@ -126,6 +127,28 @@ def in_loop(
         kept.task.cancel()
 
     simulate(lambda loop: main(), limit_s=limit_s)
+
+
+@pytest.mark.parametrize("name", [KEYS[0], LONG[0]], ids=["short key", "long key"])
+def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop(name) -> None:
+    async def scenario(kept: Kept) -> None:
+        large = state(A, bytes(LARGE_BYTES_MIN))
+        await kept.merge(name, large)
+        for place, _ in kept.disk.scan(Table.META, b"large:", b"large;", 10):
+            kept.disk.apply(Delete(Table.META, place))
+        kept.crash(0)
+        assert name not in kept.store.large
+        await kept.settled()
+        await kept.scrubbing.scrub(RING.partition_of(name))
+        await until(lambda: kept.store.large.clock(name) == clock_of(large), within_s=1)
+        kept.engine.is_cold, on_loop = True, objects_read_on_loop(kept.engine)
+        await kept.scrubbing.scrub(RING.partition_of(name))
+        assert (on_loop, kept.store.corrupted) == ([], 0)
+        kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, name), kept.rng)
+        await kept.scrubbing.scrub(RING.partition_of(name))
+        assert kept.store.is_lost(name)
+
+    in_loop(scenario)
 
 
 # -- whatever happens ----------------------------------------------------------------------------

@@ -1,0 +1,58 @@
+"""Reads a large value of an LMDB store into the system's cache, in a few large reads.
+
+Keys are hashed, so the store is opened without read-ahead: the page behind one is seldom needed
+next. A large value is the exception. Through the map it would come in page by page, 256 waits for
+each MiB. Its pages follow each other in the file, but the binding tells neither where nor how many
+without touching them all. So both are taken from the node that holds the key (`MDB_node`):
+
+    size of the value (u32) | flags (u16) | size of the key (u16) | key | first page (u64)
+
+Nothing but the cache depends on this. With another layout, values are only read more slowly.
+"""
+
+import ctypes
+import os
+import struct
+from typing import Final
+
+_NODE: Final = struct.Struct("=IHH")
+_PAGE_NUMBER: Final = struct.Struct("=Q")
+_HAS_OWN_PAGES: Final = 0x01  # F_BIGDATA
+
+_CHUNK_BYTES: Final = 2**20
+
+_Buffer = ctypes.c_void_p * 16  # holds a `Py_buffer`, which begins with the address
+_get_buffer = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.py_object, _Buffer, ctypes.c_int)(
+    ("PyObject_GetBuffer", ctypes.pythonapi)
+)
+_release_buffer = ctypes.PYFUNCTYPE(None, _Buffer)(("PyBuffer_Release", ctypes.pythonapi))
+
+
+def extent_of(key: memoryview, page_bytes: int) -> range:
+    """The bytes of the file that hold a value; none if it shares the page of its key.
+
+    Args:
+        key: as a cursor with `buffers=True` shows it, in the map.
+        page_bytes: the size of the store's pages.
+    """
+    buffer = _Buffer()
+    _get_buffer(key, buffer, 0)
+    address = buffer[0] or 0
+    _release_buffer(buffer)
+    size_bytes, flags, key_bytes = _NODE.unpack(ctypes.string_at(address - _NODE.size, _NODE.size))
+    if flags != _HAS_OWN_PAGES or key_bytes != len(key):
+        return range(0)
+    [page] = _PAGE_NUMBER.unpack(ctypes.string_at(address + key_bytes, _PAGE_NUMBER.size))
+    return range(page * page_bytes, page * page_bytes + size_bytes)
+
+
+def read_ahead(file: int, extent: range) -> None:
+    """Read a part of a file and drop it. Other threads run meanwhile.
+
+    Raises:
+        OSError: the disk cannot be read.
+    """
+    chunk = memoryview(bytearray(min(len(extent), _CHUNK_BYTES)))
+    for offset in extent[::_CHUNK_BYTES]:
+        if not os.preadv(file, [chunk[: extent.stop - offset]], offset):
+            return

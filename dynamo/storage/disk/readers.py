@@ -1,0 +1,69 @@
+"""The threads that read the disk for the event loop, and the sign that they are needed.
+
+Nobody can tell cheaply whether one page of the map is in memory. But the system counts how often
+the process had to wait for a page (major faults). While that is frequent, the store is *cold*.
+"""
+
+import asyncio
+import math
+import resource
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+THREADS: Final = 16
+"""Reads under way at once. They are started when they are first needed."""
+
+_READS_MAX: Final = 4096
+
+_SAMPLE_S: Final = 0.05
+_FAULTS_MIN: Final = 4
+"""In one sample. Fewer keep the loop waiting for less than a tenth of its time, at 1 ms each."""
+
+_COLD_S: Final = 1.0
+
+_T = TypeVar("_T")
+
+
+class Readers:
+    """Runs reads in threads. Made and used on the event loop."""
+
+    def __init__(self, set_cold: Callable[[bool], None]) -> None:
+        """`set_cold` is told regularly whether the store is cold."""
+        self._set_cold = set_cold
+        self._loop = asyncio.get_running_loop()
+        self._threads = ThreadPoolExecutor(THREADS, "read")
+        self._reads = 0
+        self._cold_until_s = -math.inf
+        self._timer = self._loop.call_later(_SAMPLE_S, self._sample, _major_faults())
+
+    def _sample(self, faults_before: int) -> None:
+        faults, now_s = _major_faults(), self._loop.time()
+        if faults - faults_before >= _FAULTS_MIN:
+            self._cold_until_s = now_s + _COLD_S
+        self._set_cold(now_s < self._cold_until_s)
+        self._timer = self._loop.call_later(_SAMPLE_S, self._sample, faults)
+
+    def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:
+        """Call `on_done` with the result; with None if the read fails, or too many wait."""
+        if self._timer.cancelled() or self._reads >= _READS_MAX:
+            on_done(None)
+            return
+
+        def ended(reading: asyncio.Future[_T]) -> None:
+            self._reads -= 1
+            has_failed = reading.cancelled() or reading.exception()
+            if not self._timer.cancelled():
+                on_done(None if has_failed else reading.result())
+
+        self._reads += 1
+        self._loop.run_in_executor(self._threads, read).add_done_callback(ended)
+
+    def close(self) -> None:
+        """Wait for the reads that have begun, and give up the others. Nobody is told."""
+        self._timer.cancel()
+        self._threads.shutdown(cancel_futures=True)
+
+
+def _major_faults() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt

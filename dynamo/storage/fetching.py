@@ -1,0 +1,175 @@
+"""Fetches objects off the event loop, so that reading them on it does not wait for the disk.
+
+The stores read and change objects in plain functions, which is the lock of a key (`objects.py`).
+That stays so. Whoever is about to call them asks `would_wait` first, and if so, begins only after
+`fetch`. Small objects are then in the system's cache. A large one is also copied and checked in a
+thread, and is used for one turn of the loop, if its clock is still the stored one.
+
+No result depends on any of this: without it the same is read, and the loop waits.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from dynamo.storage.engine import Engine, Table
+from dynamo.storage.large_objects import LargeObjects
+from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
+from dynamo.storage.tree_index import TreeIndex
+
+_KEYS_AT_ONCE: Final = 8
+"""One thread reads so many small objects, one after the other."""
+
+_BYTES_MAX: Final = 2**28
+
+OnFetched = Callable[[bool], None]
+"""Called once, perhaps at once: with True when the objects are there, or False at the deadline."""
+
+
+_Found = tuple[bytes, bytes] | None
+_T = TypeVar("_T")
+
+
+class _Fetch:
+    """One call of `Fetcher.fetch`.
+
+    Attributes:
+        large: the key whose state is wanted in memory.
+        awaited: how many prefetches have not ended.
+    """
+
+    def __init__(
+        self, keys: Sequence[bytes], large: bytes | None, until_s: float, on_done: OnFetched
+    ) -> None:
+        self.keys = keys
+        self.large = large
+        self.awaited = 1
+        self._on_done: OnFetched | None = on_done
+        self._timer = asyncio.get_running_loop().call_at(until_s, self.end)
+
+    def end(self, *, is_in_time: bool = False) -> None:
+        """Tell the caller, unless that was done."""
+        on_done, self._on_done = self._on_done, None
+        self._timer.cancel()
+        try:
+            if on_done is not None:
+                on_done(is_in_time)
+        except Exception as failure:  # others may wait for the same object
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": "a follower of a fetch raised", "exception": failure}
+            )
+
+
+class Fetcher:
+    """Fetches the objects of one node. Keys are encoded.
+
+    Attributes:
+        states: keys and states of the large objects that were just fetched, by their places.
+    """
+
+    def __init__(
+        self, engine: Engine, large: LargeObjects, index: TreeIndex, place: Callable[[bytes], bytes]
+    ) -> None:
+        self.states: dict[bytes, tuple[bytes, bytes]] = {}
+        self._ready: dict[bytes, _Fetch] = {}  # by key, the last fetch that brought it
+        self._engine = engine
+        self._large = large
+        self._index = index
+        self._place = place
+        self._reading: dict[bytes, list[_Fetch]] = {}  # by place
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether `would_wait` may be true for any key."""
+        return self._engine.is_cold or self._large.exist
+
+    def would_wait(self, key: bytes, clock_only: bool = False) -> bool:
+        """Whether an object, or its clock, should be fetched before it is read."""
+        if self._large.exist and key in self._large:
+            if clock_only and self._large.clock(key):
+                return False
+        elif not self._engine.is_cold:
+            return False
+        return key not in self._ready
+
+    def fetch(
+        self, keys: Sequence[bytes], until_s: float, on_done: OnFetched, *, indexed: bool = False
+    ) -> None:
+        """Fetch objects. Of several large ones, all but the first come only into the cache.
+
+        Args:
+            keys: which.
+            until_s: the deadline, by the loop's clock.
+            on_done: may read them without waiting, and so may a task that it wakes.
+            indexed: their entries in the index of the hash trees will be read too.
+        """
+        large = next((key for key in keys if key in self._large), None)
+        fetch = _Fetch(keys, large, until_s, on_done)
+        wanted = {
+            Table.OBJECTS: [self._place(key) for key in keys if key != large],
+            Table.TREES: [*map(self._index.place, keys)] if indexed else [],
+        }
+        step = partial(self._step, fetch)
+        for table, places in wanted.items():
+            for at in range(0, len(places), _KEYS_AT_ONCE):
+                fetch.awaited += 1
+                self._engine.prefetch(table, places[at : at + _KEYS_AT_ONCE], _BYTES_MAX, step)
+        step()
+
+    async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
+        """`fetch` for a task, which is about to read and change the objects."""
+        ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self.fetch(keys, until_s, partial(_resolve, ended), indexed=True)
+        return await ended
+
+    async def for_page(self, keys: Iterable[bytes], until_s: float) -> None:
+        """Fetch the small objects of a page if the store is cold. Large ones are for no page."""
+        if self._engine.is_cold:
+            await self.fetched([key for key in keys if key not in self._large], until_s)
+
+    async def record_at(self, place: bytes) -> _Found:
+        """Key and state of the record at a place; None if it is missing, damaged or unreadable."""
+        ended: asyncio.Future[_Found] = asyncio.get_running_loop().create_future()
+        self._read(place, partial(_resolve, ended))
+        return await ended
+
+    def _read(self, place: bytes, on_done: Callable[[_Found], None]) -> None:
+        unseal = partial(unseal_in_steps, place, PARTITION_BYTES)
+        self._engine.read(Table.OBJECTS, place, unseal, on_done)
+
+    def _step(self, fetch: _Fetch) -> None:
+        """The large object comes last, so that it waits in memory for nothing else."""
+        fetch.awaited -= 1
+        if fetch.awaited:
+            return
+        if fetch.large is None:
+            self._arrived(fetch, None)
+        elif (place := self._place(fetch.large)) in self._reading:
+            self._reading[place].append(fetch)
+        else:
+            self._reading[place] = [fetch]
+            self._read(place, partial(self._was_read, place))
+
+    def _was_read(self, place: bytes, found: _Found) -> None:
+        for fetch in self._reading.pop(place):
+            self._arrived(fetch, found)
+
+    def _arrived(self, fetch: _Fetch, found: _Found) -> None:
+        if found is not None:
+            self.states[self._place(found[0])] = found
+        self._ready.update(dict.fromkeys(fetch.keys, fetch))
+        fetch.end(is_in_time=True)
+        asyncio.get_running_loop().call_soon(self._drop, fetch)  # after a task that it woke
+
+    def _drop(self, fetch: _Fetch) -> None:
+        for key in fetch.keys:
+            if self._ready.get(key) is fetch:
+                del self._ready[key]
+                if self.states:
+                    self.states.pop(self._place(key), None)
+
+
+def _resolve(future: asyncio.Future[_T], result: _T) -> None:
+    if not future.done():
+        future.set_result(result)

@@ -1,0 +1,128 @@
+"""Knows which objects are large, and their clocks, without reading them.
+
+    place    "large:" | encoded key        in the table `META`
+    record   checksum | encoded clock
+
+Such a *head* is stored in the batch of its object. It is only advice, because a failed commit or a
+program that knows no heads may have left a wrong one, or none. So a clock is believed only if the
+index of the hash trees has its digest. Scrubbing corrects the heads.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from dynamo.core.codec import clock_of
+from dynamo.core.merkle import digest_of
+from dynamo.errors import Corrupted, Overloaded, StorageError
+from dynamo.storage.companions import Change
+from dynamo.storage.engine import Delete, Engine, Operation, Put, Table
+from dynamo.storage.records import after_prefix, place_of, seal, unseal
+from dynamo.storage.tree_index import TreeIndex
+
+LARGE_BYTES_MIN: Final = 2**18
+"""To copy and check a smaller state costs the loop less than to hand it to a thread."""
+
+KEYS_MAX: Final = 100_000
+"""So many keys of large objects are kept in memory. For more, each key is looked up."""
+
+_TABLE: Final = Table.META
+_PREFIX: Final = b"large:"
+
+
+class LargeObjects:
+    """The heads of the large objects, as a `Companion`. Keys are encoded.
+
+    Attributes:
+        exist: false while no object was large, which spares all further checks.
+    """
+
+    def __init__(self, engine: Engine, index: TreeIndex) -> None:
+        """Load the keys.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        self._engine = engine
+        self._index = index
+        rows = engine.scan(_TABLE, _PREFIX, after_prefix(_PREFIX), KEYS_MAX)
+        self._keys = {head[0] for row in rows if (head := _unsealed(*row))}
+        self._has_all = len(rows) < KEYS_MAX
+        self.exist = bool(rows)
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._keys or (not self._has_all and self._head(key) is not None)
+
+    def clock(self, key: bytes) -> bytes | None:
+        """The encoded clock of a durable large object; None if only its record can tell."""
+        with suppress(StorageError):
+            clock = self._head(key) if key in self else None
+            if clock and digest_of(key, clock) == self._index.digest(key):
+                return clock
+        return None
+
+    def _head(self, key: bytes) -> bytes | None:
+        place = place_of(_PREFIX, key)
+        with suppress(StorageError):
+            head = _unsealed(place, self._engine.get(_TABLE, place) or b"")
+            return head and head[1]
+        return None
+
+    def correct(self, key: bytes, state: bytes) -> None:
+        """Store the right head for the newest state of a key (b"": none), if another is there."""
+        is_large = len(state) >= LARGE_BYTES_MIN
+        if self._head(key) != clock_of(state) if is_large else key in self:
+            with suppress(Overloaded):
+                self._engine.commit([_head_for(key, state)], lambda _error: None)
+                self._note(key, state)
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add the heads of the objects that are or were large to their batch."""
+        large = [
+            change
+            for change in changes
+            if len(change.after) >= LARGE_BYTES_MIN or len(change.before) >= LARGE_BYTES_MIN
+        ]
+        if not large:
+            return _nothing
+        batch += [_head_for(change.key, change.after) for change in large]
+        return partial(self._queued, large)
+
+    def _queued(self, changes: list[Change]) -> None:
+        for change in changes:
+            self._note(change.key, change.after)
+
+    def _note(self, key: bytes, state: bytes) -> None:
+        if len(state) < LARGE_BYTES_MIN:
+            self._keys.discard(key)
+        elif len(self._keys) < KEYS_MAX:
+            self._keys.add(key)
+            self.exist = True
+        else:
+            self._has_all = False
+
+    def remembers(self, key: bytes) -> bool:
+        """A head proves nothing."""
+        return False
+
+    def in_doubt(self, place: bytes) -> None:
+        """No head is believed anyway."""
+
+
+def _nothing() -> None:
+    pass
+
+
+def _head_for(key: bytes, state: bytes) -> Operation:
+    place = place_of(_PREFIX, key)
+    if len(state) < LARGE_BYTES_MIN:
+        return Delete(_TABLE, place)
+    return Put(_TABLE, place, seal(place, key, clock_of(state)))
+
+
+def _unsealed(place: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+    try:
+        return unseal(place, len(_PREFIX), record)
+    except Corrupted:
+        return None

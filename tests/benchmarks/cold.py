@@ -1,0 +1,123 @@
+"""Measures how long reads of data that is not in the system's cache keep a node from answering.
+
+    python -m tests.benchmarks.cold [--megabytes 40] [--keys 20000] [--rounds 5]
+
+Three real nodes, on Linux. Before each measurement they are stopped, their stores are dropped from
+the cache, and they are started again. `/ping` is asked of each node all the time, and the longest
+wait for it is the stall. The directory for temporary files must be on a disk (`TMPDIR`).
+"""
+
+import argparse
+import asyncio
+import os
+import random
+import re
+import statistics
+import tempfile
+import time
+from pathlib import Path
+
+from dynamo.local.cluster import LocalCluster
+from tests.benchmarks.figures import tell
+from tests.cluster.harness import free_base_port
+
+NODES = 3
+CLIENTS = 32
+
+
+async def ask(connection, method, path, body=b""):
+    """Bodies are dropped piece by piece, so that this process does not delay its own pings."""
+    reader, writer = connection
+    typed = "Content-Type: application/octet-stream\r\n"
+    head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{typed}Content-Length: {len(body)}"
+    writer.writelines([head.encode(), b"\r\n\r\n", body])
+    head = await reader.readuntil(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 20"), head
+    length = re.search(rb"Content-Length: (\d+)", head)
+    left = int(length[1]) if length else 0
+    while left:
+        left -= len(await reader.readexactly(min(left, 2**18)))
+
+
+async def ask_all(port, requests):
+    """Send the requests over several connections."""
+    waiting = iter(requests)
+
+    async def client():
+        connection = await asyncio.open_connection("127.0.0.1", port)
+        for request in waiting:
+            await ask(connection, *request)
+        connection[1].close()
+
+    await asyncio.gather(*(client() for _ in range(min(CLIENTS, len(requests)))))
+
+
+async def timed(ports, requests):
+    """How long the requests to the first node took, and the longest stall of any node, in ms."""
+    connections = [await asyncio.open_connection("127.0.0.1", port) for port in ports]
+    for connection in connections:
+        await ask(connection, "GET", "/ping")
+    began_s, work = time.perf_counter(), asyncio.create_task(ask_all(ports[0], requests))
+
+    async def ping(connection):
+        stall_s = 0.0
+        while not work.done():
+            sent_s = time.perf_counter()
+            await ask(connection, "GET", "/ping")
+            stall_s = max(stall_s, time.perf_counter() - sent_s)
+            await asyncio.sleep(0.001)
+        connection[1].close()
+        return stall_s
+
+    pings = asyncio.gather(*map(ping, connections))
+    await work
+    return 1000 * (time.perf_counter() - began_s), 1000 * max(await pings)
+
+
+async def restart_cold(cluster, directory):
+    nodes = cluster.nodes.values()
+    await asyncio.gather(*(node.stop() for node in nodes))
+    for store in directory.rglob("data.mdb"):
+        with store.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    await asyncio.gather(*(node.start() for node in nodes))
+    await asyncio.gather(*(node.ready() for node in nodes))
+    await cluster.settled()
+    await asyncio.sleep(2)  # for the hash trees to load
+
+
+async def measure(directory, port, asked):
+    ports, rng = range(port, port + NODES), random.Random(1)
+    large, value = "/buckets/large/keys/k", rng.randbytes(asked.megabytes * 10**6)
+    small = [f"/buckets/small/keys/{number}" for number in range(asked.keys)]
+    cases = {
+        f"GET of {asked.megabytes} MB": [("GET", large)],
+        "1,000 GETs of 1 KiB": [("GET", path) for path in rng.sample(small, 1000)],
+        f"overwrite of {asked.megabytes} MB by 1 byte": [("PUT", large, b"x")],
+    }
+    async with LocalCluster(directory, nodes=NODES, base_port=port) as cluster:
+        await ask_all(port, [("PUT", path, value[:1024]) for path in small])
+        for name, requests in cases.items():
+            found = []
+            for _ in range(asked.rounds):
+                if not found or requests[0][0] == "PUT":
+                    await ask_all(port, [("PUT", f"{large}?w=3", value)])
+                await restart_cold(cluster, directory)
+                took_ms, stall_ms = await timed(ports, requests)
+                found.append((took_ms, stall_ms, stall_ms / took_ms))
+            took_ms, stall_ms, share = map(statistics.median, zip(*found, strict=True))
+            tell(f"{name}: {took_ms:.0f} ms, longest stall {stall_ms:.0f} ms, {share:.2f} of it")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--megabytes", type=int, default=40)
+    parser.add_argument("--keys", type=int, default=20_000)
+    parser.add_argument("--rounds", type=int, default=5)
+    asked = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        asyncio.run(measure(Path(directory) / "cluster", free_base_port(NODES), asked))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,98 @@
+"""Nodes whose objects are not in memory read them off the loop, and keep all their promises."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.values import Value
+from dynamo.errors import DynamoError
+from dynamo.storage.engine import Table
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.plans import draw
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.trial import follow
+from tests.simulation.support.world import Options
+from tests.unit.storage.samples import objects_read_on_loop
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+READ, WRITE = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3)
+READ_S = 0.1
+COLD = Options(read_s=(READ_S, READ_S))
+
+
+def watched(world):
+    return [objects_read_on_loop(machine.engine) for machine in world.machines.values()]
+
+
+@pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES_MIN, 2**21])
+@pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
+def test_no_loop_waits_for_a_read_or_an_overwrite(at, size_bytes):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "old", WRITE, bytes_min=size_bytes)
+        on_loop = watched(world)
+        seen = seen_in(await get(world, at, KEY, READ))
+        await put(world, at, KEY, "new", WRITE, context=seen.context)
+        assert (seen.values, on_loop) == ({"old"}, [[], [], [], []])
+        assert seen_in(await get(world, at, KEY, READ)).values == {"new"}
+
+    in_world(1, replace(COLD, nodes=4), scenario)
+
+
+def test_only_one_replica_reads_a_large_value():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WRITE, bytes_min=LARGE_BYTES_MIN)
+        reads = []
+        for name, machine in world.machines.items():
+            machine.engine.read_s = lambda name=name: reads.append(name) or READ_S
+        await get(world, "n2", KEY, ReadQuorum(n=3, r=3))
+        assert reads == ["n2"]
+
+    in_world(1, COLD, scenario)
+
+
+def test_the_keys_of_a_page_are_read_side_by_side():
+    async def scenario(world):
+        await world.start_all()
+        on_loop, began_s = watched(world), world.loop.time()
+        keys = [key_of(f"k{number}") for number in range(50)]
+        writes = [(key, Value(body=b"x"), None) for key in keys]
+
+        async def write_and_read(node):
+            await node.coordinator.put_many(writes, WRITE, Conflicts.SIBLINGS, timeout_s=10)
+            return await node.coordinator.get_many(keys, READ, timeout_s=10, bytes_max=2**20)
+
+        found = await world.call("n1", write_and_read)
+        assert [seen_in(state).values for state in found] == [{"x"}] * len(keys)
+        assert on_loop == [[], [], []]
+        assert world.loop.time() - began_s < 5 * READ_S
+
+    in_world(1, COLD, scenario)
+
+
+def test_a_write_whose_time_is_up_when_the_disk_answers_is_not_stored():
+    async def scenario(world):
+        await world.start_all()
+        world.machines["n2"].engine.read_s = lambda: 3.0
+        with pytest.raises(DynamoError):
+            await put(world, "n1", KEY, "x", WRITE)
+        world.crash("n1")
+        world.crash("n3")
+        await asyncio.sleep(5)
+        assert not world.machines["n2"].disk.count(Table.OBJECTS)
+
+    in_world(1, COLD, scenario)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(40))
+def test_the_promises_hold_in_drawn_worlds_with_cold_stores(seed):
+    plan = draw(seed)
+    result = follow(seed, replace(plan, options=replace(plan.options, read_s=(0.0001, 0.05))))
+    assert not [str(violation) for violation in result.violations], result.trace

@@ -1,0 +1,126 @@
+"""Large objects are known without reading them, and no advice about them is believed unchecked."""
+
+import asyncio
+import math
+import random
+
+import lmdb
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.codec import clock_of
+from dynamo.storage import large_objects
+from dynamo.storage.disk.lmdb_read_ahead import extent_of
+from dynamo.storage.engine import Put, Table
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import place_of, seal, unseal_in_steps
+from dynamo.storage.trees import Trees
+from tests.unit.storage.samples import A, B, Opened, key, objects_read_on_loop, state
+
+KEY = key(b"k")
+LARGE = state(A, bytes(LARGE_BYTES_MIN))
+
+
+class WithTrees(Opened):
+    def __init__(self, disk=None):
+        self.disk = disk or Disk()
+        self.engine = MemoryEngine(self.disk)
+        trees = Trees(self.engine, 8, lambda key: 7, lambda bucket: 3)
+        self.store = ObjectStore(self.engine, lambda key: 7, random.Random(1), [trees])
+
+    def head(self):
+        [row] = self.disk.scan(Table.META, b"large:", b"large;", 10)
+        return row
+
+
+@pytest.fixture
+async def opened():
+    first = WithTrees()
+    await first.merge(KEY, LARGE)
+    return WithTrees(first.disk)
+
+
+async def test_the_clock_of_a_large_object_is_told_without_reading_it(opened):
+    on_loop = objects_read_on_loop(opened.engine)
+    assert not opened.store.fetcher.would_wait(KEY, clock_only=True)
+    assert (opened.store.clock(KEY), on_loop) == (clock_of(LARGE), [])
+
+
+async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
+    place, old = opened.head()
+    await opened.merge(KEY, state(B, b"x"))
+    clock = clock_of(opened.store.get(KEY))
+    opened.disk.corrupt(Table.META, place, random.Random(1))
+    assert opened.store.clock(KEY) == clock
+    opened.disk.apply(Put(Table.META, place, old))
+    assert opened.store.clock(KEY) == clock != clock_of(LARGE)
+
+
+async def test_a_damaged_large_object_is_not_served_and_then_shows_no_clock(opened):
+    opened.corrupt(KEY)
+    assert await opened.store.fetcher.fetched([KEY], math.inf)
+    assert (opened.store.get(KEY), opened.store.clock(KEY)) == (None, None)
+
+
+async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
+    opened.engine.is_cold, on_loop = True, objects_read_on_loop(opened.engine)
+    assert await opened.store.fetcher.fetched([KEY], math.inf)
+    assert (opened.store.get(KEY), on_loop) == (LARGE, [])
+    await asyncio.sleep(0)
+    assert opened.store.fetcher.would_wait(KEY)
+    assert not opened.store.fetcher.states
+
+
+async def test_a_state_that_was_replaced_while_it_was_fetched_is_not_used(opened):
+    later, seen = [], []
+    opened.engine.read = lambda table, place, convert, on_done: later.append(
+        (on_done, convert(opened.disk.get(table, place)))
+    )
+    opened.store.fetcher.fetch([KEY], math.inf, lambda _: seen.append(opened.store.get(KEY)))
+    await opened.merge(KEY, state(B, b"x"))
+    [(on_done, found)] = later
+    on_done(found)
+    assert seen == [opened.store.get(KEY)] != [LARGE]
+
+
+async def test_a_fetch_ends_at_its_deadline(opened):
+    opened.engine.is_cold, opened.engine.read_s = True, lambda: 3600
+    assert not await opened.store.fetcher.fetched([KEY], asyncio.get_running_loop().time())
+
+
+async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeypatch):
+    monkeypatch.setattr(large_objects, "KEYS_MAX", 2)
+    opened, keys = WithTrees(), [key(b"%d" % number) for number in range(4)]
+    for one in keys[:3]:
+        await opened.merge(one, LARGE)
+    for store in (opened.store, WithTrees(opened.disk).store):
+        assert [one in store.large for one in keys] == [True, True, True, False]
+
+
+@given(
+    st.sampled_from([1, 600]), st.sampled_from([0, 1, 2**18, 2**18 + 1]), st.integers(min_value=0)
+)
+def test_unsealing_in_steps_returns_what_was_sealed_and_finds_damage(key_bytes, size_bytes, at):
+    name, payload = b"k" * key_bytes, b"v" * size_bytes
+    place = place_of(b"pp", name)
+    record = bytearray(seal(place, name, payload))
+    assert unseal_in_steps(place, 2, memoryview(record)) == (name, payload)
+    record[at % len(record)] ^= 1
+    assert unseal_in_steps(place, 2, memoryview(record)) is None
+
+
+@pytest.mark.parametrize("name", [b"odd", b"even"])
+def test_read_ahead_finds_the_pages_of_a_value_in_the_file(tmp_path, name):
+    value = random.Random(1).randbytes(100_000)
+    with lmdb.open(str(tmp_path)) as env:
+        with env.begin(write=True) as writing:
+            writing.put(name, value)
+            writing.put(b"small", b"1")
+        with env.begin(buffers=True) as reading:
+            keys = reading.cursor().iternext(values=False)
+            large, small = (extent_of(one, env.stat()["psize"]) for one in keys)
+    assert (len(large), len(small)) == (len(value), 0)
+    assert value[:-100] in (tmp_path / "data.mdb").read_bytes()[large.start : large.stop]
