@@ -99,12 +99,12 @@ def _thinned(drawn: dict[str, Any]) -> dict[str, Any]:
 @schemathesis.hook
 def before_call(context: HookContext, case: Case[Any], kwargs: dict[str, Any]) -> None:
     """`Accept` is no parameter in OpenAPI; and some send back what they were shown."""
-    if (case.path_parameters or {}).get("bucket") == PREPARED:
-        return
     drawn = (case.query, case.body)
     if case.method == "PUT" and case.path.endswith(("/props", "/riak/{bucket}")):
         for name in case.path_parameters:
             case.path_parameters[name] = CHANGED
+    if (case.path_parameters or {}).get("bucket") == PREPARED:
+        return
     if "Content-Encoding" in case.headers:
         # Whoever reads a value back would decode what was never encoded.
         case.headers["Content-Encoding"] = "x-own"
