@@ -246,7 +246,8 @@ class NodeConfig:
             `http_host`. Required if either is a wildcard such as 0.0.0.0.
         seeds: nodes to ask about the cluster when joining, written "id@host:port". Best the same
             few on all nodes, including themselves. The one with the lowest id founds the cluster
-            and the others wait for it. Without seeds, a node founds a cluster of its own.
+            and takes in others once a second seed answers. List two or more: a sole seed that loses
+            its disk may found a second cluster. Without seeds, a node founds a cluster of its own.
         peer_addresses: by node id, addresses to dial instead of those that the nodes advertise.
         zone: nodes of one zone may fail together (a rack, a room), so the replicas of a key are
             spread over zones first.

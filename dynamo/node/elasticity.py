@@ -109,7 +109,7 @@ class Elasticity:
             take_writes=take_writes,
             call_timeout_s=timeout_s,
         )
-        self.surveys = Surveys(view, send, self._progress)
+        self.surveys = Surveys(view, send, self._progress, {seed.node_id for seed in config.seeds})
         proposer = Proposer(view, self.voter, send, publisher, rng)
         self.plans = Plans(view, self.surveys, proposer, planner, config.wave_bytes_max)
         self._steering = Steering(
@@ -182,6 +182,8 @@ class Elasticity:
         is_complete = self.voter.id and view.peers() <= ready.keys()
         if view.me not in ready or not (is_complete or is_late):
             return
+        if self.surveys.lacks_seeds(ready):
+            ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
         awaiting = {node for node, said in ready.items() if said.awaits_level}
         await self._on_founding(born_ms, bool(awaiting))

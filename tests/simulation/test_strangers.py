@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import QuorumError
 from dynamo.node import elasticity
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster
@@ -90,6 +91,27 @@ def test_a_founder_that_lost_its_disk_and_took_writes_alone_stays_out():
         world.network.heal_all()
         await until(lambda: world.machines["n1"].gave_up, within_s=5)
         assert not seen_in(await get(world, "n2", KEY, R2)).values
+
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("newcomer_is_first", [True, False])
+def test_a_founder_that_lost_its_disk_makes_no_second_cluster_with_a_newcomer(newcomer_is_first):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "old", W3)
+        world.crash("n1")
+        world.wipe("n1")
+        split(world, ["n1", world.add_machine()], ["n2", "n3"])
+        await world.start("n4" if newcomer_is_first else "n1")
+        await asyncio.sleep(10)
+        await world.start("n1" if newcomer_is_first else "n4")
+        await asyncio.sleep(20)
+        with pytest.raises(QuorumError):
+            await put(world, "n1", KEY, "apart", WriteQuorum(n=3, w=2))
+        world.network.heal_all()
+        await until(lambda: all(len(node.ring.nodes) == 4 for node in world.running()), within_s=60)
+        assert seen_in(await get(world, "n4", KEY, R2)).values == {"old"}
 
     in_world(1, SMALL, scenario)
 

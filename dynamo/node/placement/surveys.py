@@ -1,9 +1,11 @@
 """Asks all nodes how far they are. Progress is asked for, not gossiped, so it makes no news."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Set
+from dataclasses import replace
 from typing import Final
 
+from dynamo.core.cluster.placement import SeatState
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.survey import Progress, Survey, decode_progress, encode_progress
 from dynamo.errors import CodecError, DynamoError
@@ -21,7 +23,10 @@ ANSWER_S_MAX: Final = 2.0
 class Surveys(Part):
     """Asks others for their progress, and tells them this node's."""
 
-    def __init__(self, view: ClusterView, send: Send, own: Callable[[], Progress]) -> None:
+    def __init__(
+        self, view: ClusterView, send: Send, own: Callable[[], Progress], seeds: Set[NodeId]
+    ) -> None:
+        self._other_seeds = seeds - {view.me}
         self._view = view
         self._send = send
         self._own = own
@@ -38,7 +43,20 @@ class Surveys(Part):
         told = await self.ask_all()
         placement = self._view.placement
         ours = {n: said for n, said in told.items() if said.born_ms in (None, placement.born_ms)}
+        if not placement.has_grown and self.lacks_seeds(ours):
+            why = f"waits until {self._view.me} reaches another of its seeds"
+            for node in ours.keys() - placement.members.keys():
+                seat = ours[node].seat._replace(state=SeatState.WAITS)
+                ours[node] = replace(ours[node], seat=seat, obstacle=why)
         return Survey(placement, ours, self._view.removed_members())
+
+    def lacks_seeds(self, told: Mapping[NodeId, Progress]) -> bool:
+        """Whether this node has other seeds, and none of them has answered.
+
+        A founder then stays alone. It may have lost its disk while its cluster is out of reach, and
+        alone it meets no quorum of two, so it acknowledges no such write in a second cluster.
+        """
+        return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
     async def ask_all(self) -> dict[NodeId, Progress]:
         """What the nodes tell that answer in time."""

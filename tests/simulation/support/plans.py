@@ -109,6 +109,9 @@ def draw(seed: int) -> Plan:
             plan = replace(plan, troubles=replace(plan.troubles, kinds=kinds))
         if choice < 0.3:
             accidents += rng.sample(ROLLBACKS, rng.randint(1, 2))
+        # No node can tell a sole seed without its disk, and a newcomer, from a new cluster.
+        if plan.troubles.loser == "n1" and plan.reshapes.kinds and plan.options.seeds == 1:
+            plan = replace(plan, options=replace(plan.options, seeds=2))
     # An empty disk joins whichever cluster reaches it first.
     elif {"join", "abort"}.isdisjoint(plan.reshapes.kinds) and rng.random() < 0.3:
         accidents.append(STRANGER)
