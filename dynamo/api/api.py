@@ -17,6 +17,7 @@ from dynamo.api.bulk import Bulk
 from dynamo.api.cluster import Cluster
 from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
+from dynamo.api.dumps import Dumps
 from dynamo.api.large_answers import LargeAnswers
 from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
@@ -41,6 +42,7 @@ class Api:
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
         admin: reports for operators.
+        dumps: dumps the cluster, and restores dumps.
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all doors together.
@@ -77,6 +79,7 @@ class Api:
         self.identified = node.request_log.identified
         self.cluster = Cluster(node)
         self.admin = Admin(node, self.buckets)
+        self.dumps = Dumps(node)
         self._passwords = PasswordChecks(secret_bytes)
         self.users = Users(node, self._passwords, secret_bytes)
         self.logins = Logins(

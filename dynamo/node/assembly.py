@@ -21,7 +21,11 @@ from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.holdings import Hints
+from dynamo.node.coverage.dumping import Dumping
+from dynamo.node.coverage.gathering import Gathering
 from dynamo.node.coverage.listing import Listing
+from dynamo.node.coverage.restoring import Restoring
 from dynamo.node.elasticity import Elasticity
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
@@ -86,6 +90,8 @@ class Assembly(ABC):
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
         listing: lists keys and buckets.
+        dumping: reads the pages of dumps.
+        restoring: restores them.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
         figures: what the parts count and measure, and the doors.
@@ -206,6 +212,7 @@ class Assembly(ABC):
         )
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.listing = self._make_listing()
+        self.dumping, self.restoring = self._make_dumps()
         self.bucket_properties = BucketProperties(self.view, publisher)
         self.bucket_types = self._make_bucket_types(publisher)
         self.user_publisher = UserPublisher(self.view, publisher, self._send)
@@ -457,6 +464,18 @@ class Assembly(ABC):
             self._loop.time,
             self.cluster_ms,
             replica_timeout_s=self.config.replica_timeout_s,
+        )
+
+    def _make_dumps(self) -> tuple[Dumping, Restoring]:
+        view, config = self.view, self.config
+        batches = PutBatches(view.me, self._send, state_bytes_max=config.siblings_bytes_max)
+        gathering = Gathering(view.me, batches.send, replica_timeout_s=config.replica_timeout_s)
+        dumping = Dumping(
+            view, gathering, lambda: self.reports.inquiry.ask("hints", Hints), self.cluster_ms
+        )
+        stragglers_s_max = self.cluster.stragglers_s_max
+        return dumping, Restoring(
+            view, gathering, self.cluster_ms, stragglers_s_max=stragglers_s_max
         )
 
     def _make_bucket_types(self, publisher: Publisher) -> BucketTypes:

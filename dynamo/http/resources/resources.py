@@ -16,6 +16,7 @@ from dynamo.http.resources.buckets import Buckets
 from dynamo.http.resources.bulk import BulkRequests
 from dynamo.http.resources.cluster import ClusterChanges
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
+from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.server_info import ServerInfo
@@ -61,5 +62,6 @@ class Resources:
         self.info = ServerInfo(api.admin, description)
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
+        self.dumps = DumpRequests(api, small_bodies)
         self.admin = AdminRequests(api)
         self.reports = api.admin

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.http.routes import admin, buckets, bulk, datatypes, objects, server, users
+from dynamo.http.routes import admin, buckets, bulk, datatypes, dumps, objects, server, users
 
 ROUTES: Final = (
     *server.routes(),
@@ -11,5 +11,6 @@ ROUTES: Final = (
     *bulk.routes(),
     *datatypes.routes(),
     *admin.routes(),
+    *dumps.routes(),
     *users.routes(),
 )

@@ -1,0 +1,120 @@
+"""Dumps of a cluster, and their restore, page by page. Any node can take the next request."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, cast
+
+from dynamo.core.buckets.property_rules import complete_type
+from dynamo.core.dumps.buckets import entries_of, plan
+from dynamo.core.dumps.contents import (
+    Beginning,
+    Header,
+    Origin,
+    Page,
+    PageGiven,
+    PageWanted,
+    Preparation,
+    Prepared,
+    Selection,
+)
+from dynamo.core.dumps.states import Outcome, checked_states
+from dynamo.errors import BadRequest, Overloaded, UnknownBucketType
+from dynamo.node.node import Node
+
+AT_WORK_MAX: Final = 8
+"""Requests at a time. Each holds a page, and a command makes one after the other."""
+
+
+class Dumps:
+    """The requests of `dynamo dump` and `dynamo restore`. Each can be repeated after an error."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._view = node.view
+        self._n_val = cast("int", complete_type(node.cluster.type_defaults)["n_val"])
+        self._at_work = 0
+
+    @property
+    def _origin(self) -> Origin:
+        return Origin(self._node.cluster.name, self._view.placement.born_ms)
+
+    @contextmanager
+    def _one_at_work(self) -> Iterator[None]:
+        if self._at_work >= AT_WORK_MAX:
+            raise Overloaded(f"{AT_WORK_MAX} dumps and restores are at work, which is the most")
+        self._at_work += 1
+        try:
+            yield
+        finally:
+            self._at_work -= 1
+
+    async def begin(self, selection: Selection) -> Beginning:
+        """Begin a dump. The pages that follow have all that was acknowledged before this call.
+
+        Raises:
+            BadRequest: the selection is not valid, or its type is not active.
+        """
+        selection.encoded()
+        if not (entries := entries_of(self._view.properties, selection)):
+            raise UnknownBucketType(selection.bucket_type)
+        header = Header(
+            origin=self._origin,
+            began_at_ms=self._node.wall_ms(),
+            level=self._view.level,
+            partitions=self._view.ring.partitions,
+            n_val=self._n_val,
+            selection=selection,
+            buckets=entries,
+        )
+        with self._one_at_work():
+            return Beginning(header, await self._node.dumping.behind())
+
+    async def page(self, wanted: PageWanted) -> Page:
+        """The next page of a dump; for errors see `Dumping.page`."""
+        if wanted.origin != self._origin:
+            raise BadRequest("the dump was begun in another cluster than this node's")
+        with self._one_at_work():
+            return await self._node.dumping.page(wanted)
+
+    async def prepare(self, asked: Preparation) -> Prepared:
+        """Make the types and properties that the keys of a dump need.
+
+        Raises:
+            LevelTooLow: the dump may hold what this cluster cannot store.
+            BadRequest: a type cannot be created or activated, or a property cannot be set.
+        """
+        node, header = self._node, asked.header
+        self._view.require_level(header.level, "this dump")
+        missing, notes, conflicts = plan(
+            header,
+            node.properties,
+            nodes=len(self._view.placement.staying),
+            n_val=self._n_val,
+            keep_properties=asked.keep_properties,
+        )
+        if conflicts:
+            return Prepared([], conflicts)
+        for entry in header.buckets:
+            if not entry.bucket:
+                if entry.name in missing:
+                    await node.bucket_types.create(entry.bucket_type, missing.pop(entry.name))
+                await node.bucket_types.activate(entry.bucket_type)
+        for bucket, given in missing.items():
+            await node.bucket_properties.change(bucket, given)
+        return Prepared(notes, [])
+
+    async def restore(self, given: PageGiven) -> dict[Outcome, int]:
+        """Restore the first keys of a page, usually all, and count what became of them.
+
+        Raises:
+            BadRequest: a key or state is not valid; nothing of the page was stored.
+            RequestError: as for `Restoring.page`.
+        """
+        with self._one_at_work():
+            states = checked_states(given.keys, given.states, self._view.level)
+            outcomes = await self._node.restoring.page(
+                dict(zip(given.keys, states, strict=True)),
+                is_own=given.origin == self._origin,
+                undelete=given.undelete,
+            )
+        return dict(outcomes)

@@ -1,0 +1,190 @@
+"""`dynamo dump`: writes the keys of a running cluster to a file.
+
+The pages go to FILE.partial, which gets the name FILE when it is whole and on disk. Each page says
+where the next begins, so the partial file is all that is needed to resume.
+"""
+
+import asyncio
+import fcntl
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from dynamo.bench.options import asks_nodes
+from dynamo.commands.dump_requests import (
+    DumpClient,
+    Progress,
+    dump_options,
+    retried,
+    selection_of,
+)
+from dynamo.commands.key_options import examples
+from dynamo.core.dumps.contents import Beginning, Cursor, Header, Page, PageWanted, Selection
+from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
+from dynamo.core.reports.wording import many
+from dynamo.errors import BadRequest, CodecError, DynamoError
+from dynamo.storage.disk.files import flush, sync_directory
+
+
+@dataclass(slots=True)
+class _Written:
+    """How far a dump is."""
+
+    header: Header | None = None
+    frames: FrameWriter = field(default_factory=FrameWriter)
+    cursor: Cursor = field(default_factory=Cursor)
+    keys: int = 0
+    may_lack: bool = False
+
+    def count(self, page: Page) -> None:
+        self.cursor = page.cursor
+        self.keys += len(page.keys)
+        self.may_lack |= page.may_lack
+
+
+@click.command(
+    epilog=examples(
+        "dynamo dump monday.dump",
+        "dynamo dump --bucket carts --prefix eu- carts.dump",
+        "dynamo dump - | dynamo restore --node other:8098 -",
+    )
+)
+@asks_nodes
+@dump_options
+@click.option("--resume", is_flag=True, help="Continue an interrupted dump, from FILE.partial.")
+@click.option(
+    "--best-effort",
+    is_flag=True,
+    help="If too many nodes are down to be sure of every acknowledged write, dump what the others"
+    " have instead of failing.",
+)
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True, readable=False))
+def dump(
+    urls: list[str],
+    bucket_type: str | None,
+    bucket: str | None,
+    prefix: str | None,
+    retry_s: float,
+    resume: bool,
+    best_effort: bool,
+    file: str,
+) -> None:
+    """Back up a running cluster to one file.
+
+    FILE gets every write that was acknowledged before, with bucket types and properties, but no
+    users. `-` is standard output. `dynamo restore` reads it into any cluster.
+    """
+    selection = selection_of(bucket_type, bucket, prefix)
+
+    def write(out: BinaryIO, written: _Written) -> None:
+        asyncio.run(_dump(DumpClient(urls), selection, out, written, retry_s, best_effort))
+
+    if file != "-":
+        written, size_bytes = _to_file(Path(file), write, resume=resume)
+        to = f" to {file}, {size_bytes / 1e6:.1f} MB"
+    elif resume or sys.stdout.isatty():
+        raise click.UsageError("`-` needs a pipe, and cannot be resumed: name a file")
+    else:
+        write(sys.stdout.buffer, written := _Written())
+        to = ""
+    if written.may_lack:
+        Progress.say("warning: too few nodes answered, so acknowledged writes may be missing")
+    Progress.say(f"dumped {many(written.keys, 'key')}{to}", err=file == "-")
+
+
+def _to_file(
+    path: Path, write: Callable[[BinaryIO, _Written], None], *, resume: bool
+) -> tuple[_Written, int]:
+    """Write the partial file, and name it. Returns what it holds, and its size."""
+    partial = Path(f"{path}.partial")
+    if os.path.lexists(path):
+        raise click.ClickException(f"{path} exists already: remove it, or choose another name")
+    if resume and not partial.exists():
+        raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
+    try:
+        with open(os.open(partial, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+b") as out:
+            fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            partial.stat()  # a dump that held the lock until now has renamed it
+            written = _resumed(out) if resume else _Written()
+            try:
+                write(out, written)
+            except DynamoError as error:
+                if written.header is None and not os.fstat(out.fileno()).st_size:
+                    partial.unlink()
+                elif written.header is not None and not isinstance(error, BadRequest):
+                    error.add_note(f"To continue {partial}, run the command again with --resume.")
+                raise
+            flush(out.fileno())
+            partial.rename(path)
+            sync_directory(path.parent)
+            return written, out.tell()
+    except BlockingIOError as error:
+        raise click.ClickException(f"another dump is writing {partial}") from error
+    except OSError as error:
+        raise click.ClickException(f"cannot write {partial}: {error.strerror}") from error
+
+
+def _resumed(out: BinaryIO) -> _Written:
+    """Find the last sound frame of a partial file, and go there."""
+    written, end = _Written(), 0
+    with suppress(CodecError):
+        reader = FrameReader(out.read)
+        written.header = reader.header
+        try:
+            for page in reader.pages():
+                written.count(page)
+        finally:
+            written.frames, end = FrameWriter(reader.checksum), reader.offset
+    out.seek(end)
+    return written
+
+
+async def _dump(
+    client: DumpClient,
+    selection: Selection,
+    out: BinaryIO,
+    written: _Written,
+    retry_s: float,
+    best_effort: bool,
+) -> None:
+    """Write what is missing of a dump."""
+
+    async def next_page(has_failed: bool) -> Page:
+        if has_failed:  # other nodes may be behind now, and those of before may have caught up
+            behind[:] = (await client.post("/admin/dump", selection, Beginning)).behind
+        wanted = PageWanted(
+            origin=header.origin,
+            selection=selection,
+            bucket_types=[entry.bucket_type for entry in header.buckets if not entry.bucket],
+            behind=behind,
+            cursor=written.cursor,
+            best_effort=best_effort,
+        )
+        return await client.post("/admin/dump/pages", wanted, Page)
+
+    async with client:
+        begun = await client.post("/admin/dump", selection, Beginning)
+        header, behind = written.header or begun.header, begun.behind
+        if (header.origin, header.selection) != (begun.header.origin, selection):
+            raise BadRequest(
+                "the partial dump is of another cluster, or was begun with another --type, --bucket"
+                " or --prefix: give the same, or leave out --resume"
+            )
+        if out is not sys.stdout.buffer:
+            out.truncate()
+        if written.header is None:
+            written.header = header
+            out.write(FIRST_LINE + written.frames.frame(header))
+        progress = Progress("dumping", header.partitions)
+        while written.cursor.partition < header.partitions:
+            page = await retried(next_page, retry_s)
+            out.write(written.frames.frame(page))
+            out.flush()
+            written.count(page)
+            progress.at(page.cursor.partition, written.keys)

@@ -1,0 +1,131 @@
+"""What `dynamo dump` and `dynamo restore` share: options, requests that are repeated, progress."""
+
+import asyncio
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import click
+
+from dynamo.bench.options import FiniteRange, credentials
+from dynamo.client.answers import expect, require_route
+from dynamo.client.client import Client
+from dynamo.client.errors import BadAnswer, RateLimited
+from dynamo.client.paths import name_bytes
+from dynamo.client.requests import Request
+from dynamo.core.dumps.contents import Selection, decode, encode
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.core.reports.wording import many
+from dynamo.errors import BadRequest, DynamoError
+
+_T = TypeVar("_T")
+_F = TypeVar("_F", bound=Callable[..., object])
+
+ANSWER_S_MAX: Final = 120.0
+PAUSES_S: Final = (0.05, 0.2, 1.0, 2.0)
+"""Before each repetition. The first two are not reported: a move causes them all the time."""
+
+_QUIET_PAUSES: Final = 2
+
+_OPTIONS: Final = (
+    click.option("--type", "bucket_type", metavar="TYPE", help="Only keys of this bucket type."),
+    click.option("--bucket", metavar="BUCKET", help="Only keys of this bucket."),
+    click.option("--prefix", metavar="TEXT", help="Only keys of --bucket that begin with this."),
+    click.option(
+        "--retry",
+        "retry_s",
+        type=FiniteRange(min=0),
+        default=60.0,
+        show_default=True,
+        metavar="SECONDS",
+        help="How long to try again while nodes fail.",
+    ),
+)
+
+
+def dump_options(command: _F) -> _F:
+    """Give a command the arguments of `selection_of`, and `retry_s`."""
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None) -> Selection:
+    """The keys that the options name.
+
+    Raises:
+        BadRequest: a name is too long.
+    """
+    if "" in (bucket_type, bucket):
+        raise click.UsageError("--type and --bucket cannot be empty")
+    if prefix is not None and bucket is None:
+        raise click.UsageError("--prefix needs --bucket")
+    of_type = name_bytes(bucket_type or (DEFAULT_BUCKET_TYPE if bucket else b""))
+    selection = Selection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
+    selection.encoded()
+    return selection
+
+
+class DumpClient(Client):
+    """Makes the requests of `api/dumps.py`."""
+
+    def __init__(self, urls: Sequence[str]) -> None:
+        super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **credentials())
+
+    async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
+        """The answer of the first node that gives one."""
+        request = Request(method="POST", path=path, body=encode(asked), is_idempotent=True)
+        answer = require_route(await self._shared.exchange(request), "dump and restore")
+        expect(answer, 200, read=False)
+        try:
+            return decode(answer.body, shape)
+        except BadRequest as error:
+            raise BadAnswer(str(error)) from error
+
+
+async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
+    """The result of the first attempt that succeeds. Each is told whether one has failed before.
+
+    Raises:
+        DynamoError: a node has refused it, or all attempts for `retry_s` have failed.
+    """
+    until_s, failures, said = time.monotonic() + retry_s, 0, ""
+    while True:
+        try:
+            return await attempt(failures > 0)
+        except DynamoError as error:
+            is_refused = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
+            if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
+                raise
+            if failures >= _QUIET_PAUSES and said != (said := str(error)):
+                Progress.say(f"{said}; trying again for up to {retry_s:g} s")
+        await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
+        failures += 1
+
+
+class Progress:
+    """Shows on standard error how far a command is: in one line of a terminal, or every 10 s."""
+
+    def __init__(self, what: str, partitions: int) -> None:
+        self._what = what
+        self._partitions = partitions
+        self._is_terminal = sys.stderr.isatty()
+        self._every_s = 0.2 if self._is_terminal else 10.0
+        self._next_s = time.monotonic() + self._every_s
+
+    def at(self, partition: int, keys: int) -> None:
+        """It has come to this partition, after so many keys."""
+        if time.monotonic() >= self._next_s:
+            self._next_s = time.monotonic() + self._every_s
+            line = f"{self._what}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
+            click.echo(
+                f"\x1b[K{line}\r" if self._is_terminal else line, nl=not self._is_terminal, err=True
+            )
+
+    @staticmethod
+    def say(line: str, *, err: bool = True) -> None:
+        """Print a line in the place of the progress."""
+        if sys.stderr.isatty():
+            click.echo("\x1b[K", nl=False, err=True)
+        click.echo(line, err=err)

@@ -1,0 +1,185 @@
+"""`dynamo restore`: merges a dump into a running cluster."""
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from typing import BinaryIO, Final
+
+import click
+from msgspec.structs import replace
+
+from dynamo.bench.options import asks_nodes
+from dynamo.commands.dump_requests import (
+    DumpClient,
+    Progress,
+    dump_options,
+    retried,
+    selection_of,
+)
+from dynamo.commands.key_options import examples
+from dynamo.commands.printing import printable
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.dumps.contents import PageGiven, Preparation, Prepared, Selection
+from dynamo.core.dumps.frames import FrameReader
+from dynamo.core.dumps.states import Outcome, checked_states
+from dynamo.core.reports.wording import many
+from dynamo.errors import BadRequest, CodecError, DynamoError
+
+_OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
+    "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
+    "expired": ("key has expired since", "keys have expired since"),
+    "deleted": (
+        "key was deleted since; --undelete brings it back",
+        "keys were deleted since; --undelete brings them back",
+    ),
+}
+
+_MAY_LACK: Final = "warning: the dump was made with --best-effort, and may lack acknowledged writes"
+
+
+@click.command(
+    epilog=examples(
+        "dynamo restore monday.dump",
+        "dynamo restore --bucket carts --undelete monday.dump",
+        "dynamo restore --check monday.dump",
+    )
+)
+@asks_nodes
+@dump_options
+@click.option("--undelete", is_flag=True, help="Also bring back keys that were deleted since.")
+@click.option(
+    "--keep-properties",
+    is_flag=True,
+    help="Set no properties in bucket types that exist, and accept that theirs differ.",
+)
+@click.option("--check", is_flag=True, help="Only check that the dump is whole; ask no cluster.")
+@click.argument("file", type=click.File("rb"))
+def restore(
+    urls: list[str],
+    bucket_type: str | None,
+    bucket: str | None,
+    prefix: str | None,
+    retry_s: float,
+    undelete: bool,
+    keep_properties: bool,
+    check: bool,
+    file: BinaryIO,
+) -> None:
+    """Merge a file of `dynamo dump` into a running cluster.
+
+    The cluster can have any size, and other data. No newer value is overwritten and no key is
+    deleted, so after an interruption, run the command again. `-` is standard input.
+    """
+    selection = selection_of(bucket_type, bucket, prefix)
+    if file.isatty():
+        raise click.UsageError("`-` needs a pipe: name a file")
+    if check or file.seekable():
+        start = 0 if check else file.tell()
+        with _reading(file, "Nothing was restored."):
+            said = _checked(FrameReader(file.read), selection)
+        Progress.say(said, err=not check)
+        if check:
+            return
+        file.seek(start)
+    outcomes: Counter[Outcome] = Counter()
+    try:
+        with _reading(file, ""):
+            reader, client = FrameReader(file.read), DumpClient(urls)
+            asyncio.run(
+                _restore(client, reader, selection, outcomes, retry_s, undelete, keep_properties)
+            )
+    except (DynamoError, click.ClickException):
+        if outcomes:
+            Progress.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
+        raise
+    Progress.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
+    for outcome, words in _OTHER_OUTCOMES.items():
+        if outcomes[outcome]:
+            click.echo(many(outcomes[outcome], *words))
+
+
+@contextmanager
+def _reading(file: BinaryIO, consequence: str) -> Iterator[None]:
+    """Name the file in the errors of reading it."""
+    name = "the input" if file is sys.stdin.buffer else file.name
+    try:
+        yield
+    except (CodecError, OSError) as error:
+        why = error.strerror if isinstance(error, OSError) else error
+        raise click.ClickException(f"cannot use {name}: {why}. {consequence}".rstrip()) from error
+
+
+def _checked(reader: FrameReader, selection: Selection) -> str:
+    """Read a whole dump, and describe it.
+
+    Raises:
+        CodecError: it is torn or altered, or has a state that a node would refuse.
+    """
+    header, keys, prefix, may_lack = reader.header, 0, selection.encoded(), False
+    progress = Progress("checking", header.partitions)
+    for page in reader.pages():
+        try:
+            checked_states(page.keys, page.states, LEVEL_MAX)
+        except BadRequest as error:
+            raise CodecError(str(error)) from error
+        keys += sum(key.startswith(prefix) for key in page.keys)
+        may_lack |= page.may_lack
+        progress.at(page.cursor.partition, keys)
+    if prefix and not keys:
+        raise CodecError("it has no key of this --type, --bucket and --prefix")
+    began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
+    return (
+        f"the dump is whole: {many(keys, 'key')} of the cluster {printable(header.origin.name)},"
+        f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
+    )
+
+
+async def _restore(
+    client: DumpClient,
+    reader: FrameReader,
+    selection: Selection,
+    outcomes: Counter[Outcome],
+    retry_s: float,
+    undelete: bool,
+    keep_properties: bool,
+) -> None:
+    """Restore the selected keys, and add what became of them to `outcomes`."""
+
+    async def send(_has_failed: bool) -> dict[Outcome, int]:
+        given = PageGiven(header.origin, list(left), list(left.values()), undelete)
+        return await client.post("/admin/restore/pages", given, dict[Outcome, int])
+
+    header, prefix = reader.header, selection.encoded()
+    if prefix:
+        entries = [entry for entry in header.buckets if selection.includes(entry.name)]
+        header = replace(header, selection=selection, buckets=entries)
+    async with client:
+        _report(await client.post("/admin/restore", Preparation(header, keep_properties), Prepared))
+        progress = Progress("restoring", header.partitions)
+        for page in reader.pages():
+            pairs = zip(page.keys, page.states, strict=True)
+            left = {key: state for key, state in pairs if key.startswith(prefix)}
+            while left:
+                done = Counter(await retried(send, retry_s))
+                outcomes.update(done)
+                left = dict(list(left.items())[done.total() :])
+            progress.at(page.cursor.partition, outcomes.total())
+
+
+def _report(prepared: Prepared) -> None:
+    if prepared.conflicts:
+        raise click.ClickException(
+            "\n".join(
+                [
+                    "nothing was restored, because reads would not return what was dumped:",
+                    *(f"  {printable(conflict)}" for conflict in prepared.conflicts),
+                    "Change that with `dynamo bucket-type update` or `dynamo bucket update`, or"
+                    " accept it with --keep-properties.",
+                ]
+            )
+        )
+    for note in prepared.notes:
+        Progress.say(printable(note))

@@ -1,0 +1,1 @@
+"""Dumps: what one holds, its file format, and what a restore makes of it."""

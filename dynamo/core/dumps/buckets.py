@@ -1,0 +1,135 @@
+"""The bucket types and properties in a dump, and what a restore does with them.
+
+What is missing is made, and what is there is never changed. If that differs in a property which
+decides what a read returns, the restore is refused: it could hide siblings, or a data type.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerced
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.fact_json import from_body, to_text
+from dynamo.core.dumps.contents import BucketEntry, Header, Selection
+from dynamo.core.ids import Bucket
+from dynamo.errors import BadRequest, CodecError
+
+Given = Mapping[str, object]
+
+_OF_THE_CLUSTER: Final = ("active", "claimant")
+_DECISIVE: Final = frozenset({"allow_mult", "last_write_wins", "write_once", "datatype"})
+
+
+class Plan(NamedTuple):
+    """What to do before the first key is restored.
+
+    Attributes:
+        missing: the types to create and the buckets to change, types first, with their properties.
+        notes: a sentence for each of these, and for each harmless difference.
+        conflicts: a sentence for each difference that forbids the restore.
+    """
+
+    missing: dict[Bucket, Given]
+    notes: list[str]
+    conflicts: list[str]
+
+
+def selected(book: PropertyBook, selection: Selection) -> dict[Bucket, Properties]:
+    """The active types, and the buckets with properties of their own, that a selection has."""
+    found = book.in_use()
+    if (redis := book.of((REDIS_TYPE, b""))) is not None:  # also without a port for it
+        found[Bucket(REDIS_TYPE, b"")] = redis
+    return {name: found[name] for name in sorted(found) if selection.includes(name)}
+
+
+def entries_of(book: PropertyBook, selection: Selection) -> list[BucketEntry]:
+    """The entries for the header of a dump."""
+    found, entries = selected(book, selection), []
+    for name, properties in found.items():
+        base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
+        own = {
+            one: value
+            for one, value in properties.everything.items()
+            if one not in _OF_THE_CLUSTER and (one not in base or base[one] != value)
+        }
+        entries.append(BucketEntry(*name, to_text(own)))
+    return entries
+
+
+def plan(
+    header: Header, book: PropertyBook, *, nodes: int, n_val: int, keep_properties: bool
+) -> Plan:
+    """Compare the entries of a dump with a cluster.
+
+    Args:
+        header: of the dump.
+        book: the cluster's types and properties.
+        nodes: how many hold partitions.
+        n_val: that of a new type which asks for none.
+        keep_properties: only make missing types, and accept what else differs.
+
+    Raises:
+        BadRequest: an entry is malformed.
+    """
+    dumped = {entry.name: _given(entry) for entry in header.buckets}
+    here = selected(book, header.selection)
+    made = Plan({}, [], [])
+    for name in sorted({*dumped, *here}):
+        its_type = Bucket(name.bucket_type, b"")
+        if its_type not in dumped:
+            continue
+        given = dumped.get(name, {})
+        known = here.get(name) if name.bucket else book.known(name)
+        if known is not None:
+            _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
+        elif not name.bucket:
+            is_usual = given.get("n_val") == header.n_val
+            _make(name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made)
+        elif given and (not keep_properties or its_type in made.missing):
+            base = book.known(its_type)
+            type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
+            _make(name, given, type_n, nodes, made)
+    return made
+
+
+def _given(entry: BucketEntry) -> Given:
+    try:
+        good, reasons = coerced(from_body(entry.properties, 2 * JOINED_BYTES_MAX))
+        if reasons:
+            raise CodecError(str(reasons))
+    except CodecError as error:
+        raise BadRequest(f"the properties of {_shown(entry.name)} are invalid: {error}") from error
+    return good
+
+
+def _make(name: Bucket, given: Given, n_val: object, nodes: int, made: Plan) -> None:
+    """Plan to set properties, with no more replicas than nodes and no quorum above that."""
+    wanted = given.get("n_val", n_val)
+    assert isinstance(wanted, int), "properties are checked"
+    n = min(wanted, nodes)
+    lowered = {
+        one: n
+        for one in ("n_val", *QUORUMS, *QUORUMS_FROM_0)
+        if isinstance(count := given.get(one), int) and count > n
+    }
+    made.missing[name] = {**given, **lowered}
+    done = "gets its properties" if name.bucket else "is created"
+    how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
+    made.notes.append(f"{_shown(name)} {done}{how}")
+
+
+def _compare(name: Bucket, dumped: Given, known: Properties, made: Plan, accepts: bool) -> None:
+    here = known.everything
+    for one in sorted({*dumped, *here}.difference(_OF_THE_CLUSTER)):
+        theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))
+        if theirs != ours:
+            said = made.conflicts if one in _DECISIVE and not accepts else made.notes
+            said.append(f"{_shown(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump")
+
+
+def _shown(name: Bucket) -> str:
+    bucket_type, bucket = (part.decode("utf-8", "backslashreplace") for part in name)
+    return f"bucket {bucket_type}/{bucket}" if bucket else f"bucket type {bucket_type}"

@@ -1,0 +1,188 @@
+"""What a dump consists of, and what its commands exchange with a node. All of it is MessagePack."""
+
+from typing import Annotated, Final, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from dynamo.core.cluster.ring import PARTITIONS_MAX
+from dynamo.core.ids import Bucket, NodeId, encode_bucket, type_prefix
+from dynamo.errors import BadRequest
+
+_T = TypeVar("_T")
+
+PAGE_KEYS_MAX: Final = 4096
+
+ENCODED_BYTES_MAX: Final = 256 * 2**20
+"""The most that a header or a page takes. A page is some MiB and one key, whose siblings may exceed
+`siblings_bytes_max` after concurrent writes."""
+
+_Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
+
+
+class Selection(Struct, frozen=True):
+    """Which keys are wanted. An empty name stands for all.
+
+    Attributes:
+        prefix: what the names of the keys in `bucket` begin with.
+    """
+
+    bucket_type: bytes = b""
+    bucket: bytes = b""
+    prefix: bytes = b""
+
+    def encoded(self) -> bytes:
+        """What exactly these keys begin with when they are encoded.
+
+        Raises:
+            BadRequest: a name is too long, or is given without the one before it.
+        """
+        if not (self.bucket or self.prefix):
+            return type_prefix(self.bucket_type[:255]) if self.bucket_type else b""
+        return encode_bucket(Bucket(self.bucket_type, self.bucket)) + self.prefix
+
+    def includes(self, bucket: Bucket) -> bool:
+        """Whether the properties of a bucket, or of a type, apply to wanted keys."""
+        is_of_type = self.bucket_type in (b"", bucket.bucket_type)
+        return is_of_type and (not bucket.bucket or self.bucket in (b"", bucket.bucket))
+
+
+class Origin(Struct, frozen=True):
+    """A cluster, by its name and the time of its founding."""
+
+    name: str
+    born_ms: int
+
+
+class BucketEntry(Struct, frozen=True):
+    """A bucket type, or a bucket that has properties of its own.
+
+    Attributes:
+        bucket: empty for a type.
+        properties: a JSON object; all of a type, and those of a bucket that differ from its type's.
+    """
+
+    bucket_type: bytes
+    bucket: bytes
+    properties: bytes
+
+    @property
+    def name(self) -> Bucket:
+        """Its type and bucket."""
+        return Bucket(self.bucket_type, self.bucket)
+
+
+class Header(Struct, frozen=True, kw_only=True):
+    """What comes before the keys.
+
+    Attributes:
+        level: of the cluster.
+        n_val: what a new type of the cluster has unless it asks for another number.
+    """
+
+    origin: Origin
+    began_at_ms: Annotated[int, Meta(ge=0, le=2**47)]
+    level: int
+    partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
+    n_val: int
+    selection: Selection
+    buckets: list[BucketEntry]
+
+
+class Cursor(Struct, frozen=True):
+    """How far a dump is: all partitions before this one, and this one up to an encoded key."""
+
+    partition: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)] = 0
+    after: bytes = b""
+
+
+class Page(Struct, frozen=True):
+    """Encoded keys with their encoded states.
+
+    Attributes:
+        cursor: where the next page begins; behind the last partition if this is the last.
+        may_lack: too few nodes answered to be sure that it has every acknowledged write.
+    """
+
+    keys: _Column
+    states: _Column
+    cursor: Cursor
+    may_lack: bool = False
+
+    def __post_init__(self) -> None:
+        if len(self.keys) != len(self.states):
+            raise ValueError("a page has a state for each key")
+
+
+class Beginning(Struct, frozen=True):
+    """A node's answer when a dump begins or is resumed.
+
+    Attributes:
+        behind: the nodes that did not answer, or that hints still wait for.
+    """
+
+    header: Header
+    behind: list[NodeId]
+
+
+class PageWanted(Struct, frozen=True, kw_only=True):
+    """Asks for the next page of a dump.
+
+    Attributes:
+        bucket_types: those of the header. Keys of others could not be restored.
+        behind: from `Beginning`.
+        best_effort: take what can be reached, if that is not enough to be sure.
+    """
+
+    origin: Origin
+    selection: Selection
+    bucket_types: list[bytes]
+    behind: list[NodeId]
+    cursor: Cursor
+    best_effort: bool = False
+
+
+class Preparation(Struct, frozen=True):
+    """Asks for the types and properties of a dump.
+
+    Attributes:
+        keep_properties: only make missing types, and accept what else differs.
+    """
+
+    header: Header
+    keep_properties: bool = False
+
+
+class Prepared(Struct, frozen=True):
+    """Sentences about types and properties. With any conflict, nothing was changed."""
+
+    notes: list[str]
+    conflicts: list[str]
+
+
+class PageGiven(Struct, frozen=True):
+    """Asks to restore some keys of a dump.
+
+    Attributes:
+        undelete: also those that the cluster knows as deleted.
+    """
+
+    origin: Origin
+    keys: _Column
+    states: _Column
+    undelete: bool = False
+
+
+encode = msgspec.msgpack.Encoder().encode
+
+
+def decode(data: bytes, shape: type[_T]) -> _T:
+    """The inverse of `encode`.
+
+    Raises:
+        BadRequest: the bytes are not of this shape.
+    """
+    try:
+        return msgspec.msgpack.decode(data, type=shape)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        raise BadRequest(f"not a {shape.__name__} in MessagePack: {error!s:.160}") from error

@@ -1,0 +1,117 @@
+"""The file of a dump: a first line, a frame with the header, and a frame for each page.
+
+    frame      u32 length of the body | body (MessagePack, compressed by zlib) | checksum
+    checksum   SHA-256 of the checksum before (at first: the first line), the length and the body
+
+As each checksum covers the one before, no frame can be left out, repeated or moved. The last page
+says that it is the last, so a file that is cut off between two frames is noticed too.
+"""
+
+import hashlib
+import zlib
+from collections.abc import Callable, Iterator
+from typing import Final, TypeVar
+
+from dynamo.core.dumps.contents import ENCODED_BYTES_MAX, Header, Page, decode, encode
+from dynamo.errors import BadRequest, CodecError
+
+_T = TypeVar("_T")
+
+_NAME: Final = b"dynamo dump "
+FIRST_LINE: Final = _NAME + b"1\n"
+
+_LENGTH_BYTES: Final = 4
+_CHECKSUM_BYTES: Final = 32
+_BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20  # zlib adds 0.03 % to what it cannot compress
+
+
+class FrameWriter:
+    """Makes the frames that follow a checksum, or the first line."""
+
+    def __init__(self, checksum: bytes = FIRST_LINE) -> None:
+        self._checksum = checksum
+
+    def frame(self, content: Header | Page) -> bytes:
+        """The next frame.
+
+        Raises:
+            CodecError: a reader would refuse it for its size.
+        """
+        encoded = encode(content)
+        if len(encoded) > ENCODED_BYTES_MAX:
+            raise CodecError(
+                f"the siblings of a key take {len(encoded)} bytes, and a dump holds at most"
+                f" {ENCODED_BYTES_MAX}: resolve them"
+            )
+        body = zlib.compress(encoded, 1)
+        framed = len(body).to_bytes(_LENGTH_BYTES) + body
+        self._checksum = _checksum(self._checksum, framed)
+        return framed + self._checksum
+
+
+class FrameReader:
+    """Reads a dump, and returns nothing that it has not checked. Raises `CodecError`.
+
+    Attributes:
+        header: of the dump.
+        offset: where the last sound frame ends.
+        checksum: of that frame.
+    """
+
+    def __init__(self, read: Callable[[int], bytes]) -> None:
+        """Read up to the first page. `read` returns fewer bytes than asked only at the end."""
+        self._read = read
+        line = read(len(FIRST_LINE))
+        if not line:
+            raise CodecError("it is empty")
+        if not line.startswith(_NAME):
+            raise CodecError("it was not made by `dynamo dump`")
+        if line != FIRST_LINE:
+            raise CodecError(f"its format, {line[len(_NAME) :]!r}, is not known to this version")
+        self.offset, self.checksum = len(line), line
+        self.header = self._next(Header)
+
+    def pages(self) -> Iterator[Page]:
+        """All pages. Only if this ends without an error, the dump is whole."""
+        partition = 0
+        while partition < self.header.partitions:
+            page = self._next(Page)
+            partition = page.cursor.partition
+            yield page
+        if self._read(1):
+            raise CodecError(f"something follows its end, at byte {self.offset:,}")
+
+    def _next(self, shape: type[_T]) -> _T:
+        length = self._exactly(_LENGTH_BYTES)
+        if int.from_bytes(length) > _BODY_BYTES_MAX:
+            raise self._damaged("has an impossible length")
+        body = self._exactly(int.from_bytes(length))
+        checksum = self._exactly(_CHECKSUM_BYTES)
+        if checksum != _checksum(self.checksum, length + body):
+            raise self._damaged("does not match its checksum")
+        inflater = zlib.decompressobj()
+        try:
+            encoded = inflater.decompress(body, ENCODED_BYTES_MAX + 1)
+            if not inflater.eof or len(encoded) > ENCODED_BYTES_MAX:
+                raise self._damaged(f"does not end within {ENCODED_BYTES_MAX} bytes")
+            content = decode(encoded, shape)
+        except (zlib.error, BadRequest) as error:
+            raise self._damaged(f"cannot be decoded: {error}") from error
+        self.offset += len(length) + len(body) + len(checksum)
+        self.checksum = checksum
+        return content
+
+    def _exactly(self, size: int) -> bytes:
+        data = self._read(size)
+        if len(data) < size:
+            raise CodecError(f"it is cut off: the frame at byte {self.offset:,} is not whole")
+        return data
+
+    def _damaged(self, how: str) -> CodecError:
+        return CodecError(f"it is damaged or altered: the frame at byte {self.offset:,} {how}")
+
+
+def _checksum(before: bytes, framed: bytes) -> bytes:
+    made = hashlib.sha256(before)
+    made.update(framed)
+    return made.digest()

@@ -1,0 +1,128 @@
+"""What a restore makes of one key: the dumped state is merged with the one that the cluster holds.
+
+A merge can be repeated, and keeps whatever is newer. It is not enough in two cases:
+
+* The cluster holds a tombstone that covers the dumped values, and the operator wants them back.
+* The dump is of this very cluster, which has since deleted the key and collected its tombstone. The
+  actor of a dumped value may still run. It would give its next write of the key the dot after the
+  dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
+  tombstone that one replica still has, would then replace a write that it has never seen.
+
+In both the values are *reissued*: they replace all that is known of the key, under an actor that
+never writes. It follows from what is replaced, so two restores at a time make the same dots.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from typing import Final, Literal
+
+from dynamo.core import expiry
+from dynamo.core.codec import decode_siblings, encode_siblings, encode_value, is_of_level_2
+from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.versions import to_version
+from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, CodecError
+
+Outcome = Literal["restored", "kept", "deleted", "expired"]
+"""The key got values of the dump; had them, or newer ones; stays deleted; has expired since."""
+
+_COUNTER_MAX: Final = 2**62
+"""Far below what a stored state may have, so that later writes find free dots."""
+
+
+def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Siblings]:
+    """Decode the states of a page, which anybody may have made, for a cluster of this level.
+
+    Raises:
+        BadRequest: reads or writes of one of the keys would fail if its state were stored.
+    """
+    if not len(states) == len(keys) == len(set(keys)):
+        raise BadRequest("a page has each key once, and a state for each")
+    checked = []
+    for key, encoded in zip(keys, states, strict=True):
+        try:
+            decode_key(key)
+            checked.append(_checked(encoded, level))
+        except CodecError as error:
+            raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
+    return checked
+
+
+def _checked(encoded: bytes, level: int) -> Siblings:
+    state = decode_siblings(encoded)
+    for counter, live in state.entries.values():
+        if counter > _COUNTER_MAX:
+            raise CodecError(f"its clock has the counter {counter}")
+        if level < 2 and any(map(is_of_level_2, live)):
+            raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
+    if not (values := values_of(state)):
+        raise CodecError("it has no value")
+    for value in values:
+        _check_value(value)
+    return state
+
+
+def _check_value(value: Value) -> None:
+    headers = value.content_type + value.content_encoding
+    if value.meta or value.indexes:
+        headers += "".join(text for entry in (*value.meta, *value.indexes) for text in entry)
+    if "\r" in headers or "\n" in headers:
+        raise CodecError("its metadata has a line break")
+    if value.datatype_state and (content := to_version(value).content) is not None:
+        try:
+            content.value  # noqa: B018  as a read would compute it
+        except RecursionError as error:
+            raise CodecError("its data type is nested too deeply") from error
+
+
+def restored(
+    dumped: Siblings,
+    held: Siblings,
+    conflicts: Conflicts,
+    now_ms: int,
+    *,
+    is_own: bool,
+    undelete: bool,
+) -> tuple[Outcome, Siblings | None]:
+    """What becomes of a key, and the state that its replicas must have; None to leave them alone.
+
+    Args:
+        dumped: its state in the dump.
+        held: the merge of its replicas.
+        conflicts: the policy of its bucket.
+        now_ms: the cluster time.
+        is_own: the dump was made of this cluster, so what it has not seen was written later.
+        undelete: bring its values back if it is deleted.
+    """
+    if not _shows_value(dumped, conflicts, now_ms):
+        return "expired", None
+    if held.is_empty:
+        return "restored", _reissued(dumped, held) if is_own else dumped
+    merged = held.merge(dumped)
+    if is_own and merged is not held:
+        merged = _reissued(dumped, held) if dumped.clock().covers(held.clock()) else held
+    if _shows_value(merged, conflicts, now_ms):
+        return "kept" if merged is held else "restored", merged
+    return ("restored", _reissued(dumped, held)) if undelete else ("deleted", None)
+
+
+def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
+    if holds_datatype(state):
+        return content_of(values_of(state), now_ms) is not None
+    return any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts))
+
+
+def _reissued(dumped: Siblings, held: Siblings) -> Siblings:
+    """The dumped values with new dots. Touches name old dots, so their instants go into them."""
+    both = held.merge(dumped)
+    replaced = both.supersede(both.seen())
+    digest = hashlib.blake2b(encode_siblings(replaced), digest_size=ACTOR_BYTES)
+    digest.update(encode_siblings(dumped))
+    # Of values with the same time, readers get the one with the highest dot.
+    by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
+    values = tuple(encode_value(value) for _, value in by_dot)
+    return Siblings({**replaced.entries, Actor(digest.digest()): (len(values), values)})

@@ -1,0 +1,52 @@
+"""The handlers for `/admin/dump` and `/admin/restore`. Bodies and answers are MessagePack."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, TypeVar
+
+from dynamo.api.api import Api
+from dynamo.core.dumps.contents import (
+    ENCODED_BYTES_MAX,
+    PageGiven,
+    PageWanted,
+    Preparation,
+    Selection,
+    decode,
+    encode,
+)
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.paths import Target
+from dynamo.http.reply import VARY, Reply
+from dynamo.http.request import Request
+
+_T = TypeVar("_T")
+
+MEDIA_TYPE: Final = "application/octet-stream"
+
+_BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20  # a page or a header, and what goes with it
+_HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
+
+
+class DumpRequests:
+    """Handlers for the requests of `api/dumps.py`."""
+
+    def __init__(self, api: Api, small_bodies: BodyReader) -> None:
+        large_bodies = BodyReader(body_bytes_max=_BODY_BYTES_MAX, reading_bytes_max=_BODY_BYTES_MAX)
+        self.begin = partial(_answer, small_bodies, Selection, api.dumps.begin)
+        self.page = partial(_answer, small_bodies, PageWanted, api.dumps.page)
+        self.prepare = partial(_answer, large_bodies, Preparation, api.dumps.prepare)
+        self.restore = partial(_answer, large_bodies, PageGiven, api.dumps.restore)
+
+
+async def _answer(
+    bodies: BodyReader,
+    shape: type[_T],
+    ask: Callable[[_T], Awaitable[object]],
+    request: Request,
+    target: Target,
+    query: str,
+) -> Reply:
+    body = await bodies.read(request)
+    if isinstance(body, Reply):
+        return body
+    return Reply(200, _HEAD, encode(await ask(decode(body, shape))))

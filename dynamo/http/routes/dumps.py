@@ -1,0 +1,69 @@
+"""Routes for `dynamo dump` and `dynamo restore`. Their bodies are in `core/dumps/contents.py`."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import WITH_BODY, Answers, answer, shared
+from dynamo.http.openapi.parts import Json
+from dynamo.http.resources.dumps import MEDIA_TYPE
+from dynamo.http.routes.route import Route
+
+_DUMPS: Final = (Permission.OPERATE, Permission.GET, Permission.LIST_KEYS)
+_RESTORES: Final = (
+    Permission.OPERATE,
+    Permission.PUT,
+    Permission.SET_BUCKET,
+    Permission.SET_BUCKET_TYPE,
+)
+_BINARY: Final[Json] = {MEDIA_TYPE: {"schema": {"type": "string", "format": "binary"}}}
+_BODY: Final[Json] = {"required": True, "content": _BINARY}
+
+
+def _answers(description: str) -> Answers:
+    done = answer(description, _BINARY, ("Vary",))
+    return {**WITH_BODY, "200": done, "404": shared("UnknownType")}
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield Route(
+        "POST",
+        "/admin/dump",
+        lambda on: on.dumps.begin,
+        "beginDump",
+        "Begin a dump; waits until hints are delivered.",
+        _answers("The header of the dump, and the nodes that are behind."),
+        needs=_DUMPS,
+        body=_BODY,
+    )
+    yield Route(
+        "POST",
+        "/admin/dump/pages",
+        lambda on: on.dumps.page,
+        "readDumpPage",
+        "Read the next page of a dump; refused if it could lack an acknowledged write.",
+        _answers("Keys with their states, and where the next page begins."),
+        needs=_DUMPS,
+        body=_BODY,
+    )
+    yield Route(
+        "POST",
+        "/admin/restore",
+        lambda on: on.dumps.prepare,
+        "prepareRestore",
+        "Make the bucket types and properties of a dump.",
+        {**_answers("What was made, and what differs."), "409": shared("LevelTooLow")},
+        needs=_RESTORES,
+        body=_BODY,
+    )
+    yield Route(
+        "POST",
+        "/admin/restore/pages",
+        lambda on: on.dumps.restore,
+        "restorePage",
+        "Merge a page of a dump into the cluster.",
+        _answers("What became of its first keys, usually of all."),
+        needs=_RESTORES,
+        body=_BODY,
+    )

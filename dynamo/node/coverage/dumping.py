@@ -1,0 +1,182 @@
+"""Reads the pages of a dump, so that it has every write that was acknowledged before it began.
+
+A read of R primaries would miss sloppy writes that wait in hints, or that a hint has brought to a
+former replica. So a dump goes by counting:
+
+1. A write is acknowledged by W distinct nodes, each for another primary.
+2. The dump first waits for the hints that there are. A node is *behind* if it does not tell its
+   hints, or if a hint for it is not delivered in time.
+3. Each page is read from all nodes, primaries or not. No move hides a copy then: a node drops one
+   only long after others have confirmed it, and a page counts only with the current placement.
+4. So each node that is behind or silent hides at most one of the W copies. If they are fewer than
+   W, the page has the write or what replaced it. Otherwise it is refused.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Set
+from typing import Final
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.cluster.ring import Slot
+from dynamo.core.dumps.buckets import selected
+from dynamo.core.dumps.contents import Cursor, Page, PageWanted
+from dynamo.core.expiry import is_dead
+from dynamo.core.ids import NodeId, prefixes_of, type_prefix
+from dynamo.core.quorum import Conflicts
+from dynamo.core.reports.holdings import Hints
+from dynamo.core.reports.wording import many, subject
+from dynamo.errors import NotReady, QuorumTooLarge, RequestError
+from dynamo.node.coverage import scans
+from dynamo.node.coverage.gathering import PAGE_BYTES, Gathering
+from dynamo.node.coverage.replica_scans import ReplicaScan, order
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES
+
+HINTS_S_MAX: Final = 20.0
+HINTS_POLL_S: Final = 0.5
+
+PAGE_S: Final = 1.0
+"""A page that has taken so long is sent as it is."""
+
+
+class Dumping:
+    """Reads dumps. It keeps nothing between pages, so any node can read the next."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        gathering: Gathering,
+        hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
+        cluster_ms: Callable[[], int],
+    ) -> None:
+        """`hints` asks all members for theirs."""
+        self._view = view
+        self._gathering = gathering
+        self._hints = hints
+        self._cluster_ms = cluster_ms
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def behind(self) -> list[NodeId]:
+        """Wait for the hints that there are now. Returns the nodes that are behind."""
+        until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
+        silent = {node for node in self._view.ring.nodes if reports.get(node) is None}
+        awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
+        while awaited and self._clock_s() < until_s:
+            await asyncio.sleep(HINTS_POLL_S)
+            reports = await self._hints()
+            held = _held(reports)
+            awaited = {pair for pair in awaited if pair in held or reports.get(pair[0]) is None}
+        return sorted(silent.union(target for _, target in awaited))
+
+    async def page(self, wanted: PageWanted) -> Page:
+        """The live keys behind a cursor, from one partition or several.
+
+        Raises:
+            BadRequest: the selection is not valid.
+            NotReady: too many nodes are behind or silent.
+            PlacementPassed: the replicas have changed; ask again.
+        """
+        until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
+        page, size_bytes = Page([], [], wanted.cursor), 0
+        while page.cursor.partition < self._view.ring.partitions:
+            try:
+                more = await self._part(wanted, page.cursor, needed)
+            except RequestError:
+                if page.cursor == wanted.cursor:
+                    raise
+                break
+            may_lack = page.may_lack or more.may_lack
+            page = Page(page.keys + more.keys, page.states + more.states, more.cursor, may_lack)
+            size_bytes += sum(map(len, more.states))
+            is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
+            if is_full or self._clock_s() >= until_s:
+                break
+        return page
+
+    def _copies_min(self, wanted: PageWanted) -> int:
+        """The lowest W among the wanted buckets."""
+        if self._view.overrides.is_changing:  # writes were counted by another n_val
+            return 1
+        buckets = selected(self._view.properties, wanted.selection)
+        return min(map(_w_of, buckets.values()), default=1)
+
+    async def _part(self, wanted: PageWanted, cursor: Cursor, needed: int) -> Page:
+        """The keys of one partition, as far as all nodes have listed them with one message."""
+        ring, prefix = self._view.ring, wanted.selection.encoded()
+        listings = await self._listings(cursor, prefix)
+        ends = [listing.last for listing in listings.values() if listing.last]
+        until = min(ends, key=order, default=None)
+        taken = {node: listing.taken(until) for node, listing in listings.items()}
+        holders = [node for node, (live, dead) in taken.items() if live or dead]
+        types = {type_prefix(name[:255]) for name in wanted.bucket_types}
+        listed = {key for live, _ in taken.values() for key in live}
+        keys = sorted(
+            (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1] in types),
+            key=order,
+        )
+        found = await self._gathering.read(keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch)
+        if len(found) < len(keys):
+            until = found[-1].key
+        unheard = {*wanted.behind, *(node for node in ring.nodes if node not in listings)}
+        # A record may be damaged on one node, and that of another key on another.
+        gaps = (one.clocks for one in found if len(one.clocks) < len(holders))
+        worst = max((unheard | (set(holders) - set(one)) for one in gaps), key=len, default=unheard)
+        may_lack = len(worst) >= needed
+        if may_lack and not wanted.best_effort:
+            raise _too_few(worst, needed)
+        now_ms = self._cluster_ms()
+        live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
+        after = Cursor(cursor.partition + 1) if until is None else Cursor(cursor.partition, until)
+        return Page([one.key for one in live], [one.state for one in live], after, may_lack)
+
+    async def _listings(self, cursor: Cursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
+        """The next keys of each node that answers; some may not have the prefix."""
+        view = self._view
+        # A listing begins behind its prefix, which can itself be a key, and places are cut.
+        if prefix and len(prefix) > len(prefixes_of(prefix)[0]):
+            prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
+        request = ListKeys(
+            cursor.partition,
+            prefix,
+            cursor.after,
+            scans.PAGE_KEYS,
+            False,
+            "",
+            Conflicts.SIBLINGS,
+            view.ring.epoch,
+        )
+        nodes = sorted(view.reachable)
+        replies = await self._gathering.ask_all([(node, request) for node in nodes])
+        listings = {node: ReplicaScan(Slot(node), cursor.after) for node in nodes}
+        for node, reply in zip(nodes, replies, strict=True):
+            listings[node].take(reply, _is_valid)
+        return {node: listing for node, listing in listings.items() if not listing.has_failed}
+
+
+def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
+    """Who holds hints for whom."""
+    return {
+        (holder, kept.target)
+        for holder, report in reports.items()
+        for kept in (report.hints if report else ())
+        if kept.hints
+    }
+
+
+def _w_of(properties: Properties) -> int:
+    try:
+        return properties.write_quorum().needed
+    except QuorumTooLarge:  # it takes no writes now, and those before may have had any W
+        return 1
+
+
+def _is_valid(page: KeysPage) -> bool:
+    return all(page.keys)
+
+
+def _too_few(nodes: Set[NodeId], needed: int) -> NotReady:
+    return NotReady(
+        f"{subject(nodes, 'is', 'are')} down, damaged or behind, and a write can be on only"
+        f" {many(needed, 'node')}, so acknowledged writes could be missing (see `dynamo status`)"
+    )

@@ -1,0 +1,139 @@
+"""Reads a page of keys from several nodes and merges their copies, with messages for whole batches.
+
+Each node is asked for its clocks. Then each distinct version of a key is fetched from one node, so
+replicas that agree send a value once.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial, reduce
+from typing import Final
+
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.ids import NodeId
+from dynamo.core.siblings import Siblings
+from dynamo.errors import DynamoError, NotReady, PlacementPassed
+from dynamo.node.calls import Send
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGet, ReplicaGets
+
+PAGE_BYTES: Final = 4 * 2**20
+"""A page ends with the key that brings its states to this size."""
+
+
+@dataclass(slots=True)
+class Copies:
+    """What the nodes hold of one key.
+
+    Attributes:
+        key: encoded.
+        clocks: encoded, of each node whose answer counts; empty if it has no copy.
+        state: encoded; the merge of their copies.
+    """
+
+    key: bytes
+    clocks: dict[NodeId, bytes] = field(default_factory=dict)
+    state: bytes = b""
+
+
+class Gathering:
+    """Asks nodes about many keys at once."""
+
+    def __init__(self, me: NodeId, send: Send, *, replica_timeout_s: float) -> None:
+        """`send` joins the writes to one node into batches."""
+        self._me = me
+        self._send = send
+        self._timeout_s = replica_timeout_s
+
+    async def ask_all(
+        self, requests: Sequence[tuple[NodeId, Request[R]]]
+    ) -> Sequence[R | DynamoError]:
+        """Send requests side by side. Returns their replies or errors, in order.
+
+        Raises:
+            PlacementPassed: a node knows other replicas, so none of the replies counts.
+        """
+        replies: dict[int, R | DynamoError] = {}
+        all_in = asyncio.Event()
+
+        def on_reply(at: int, _node: NodeId, reply: R | DynamoError) -> None:
+            replies[at] = reply
+            if len(replies) == len(requests):
+                all_in.set()
+
+        for at, (node, request) in enumerate(requests):
+            self._send(node, request, self._timeout_s, partial(on_reply, at))
+        await asyncio.sleep(0)  # this node answers itself at once, and clients must get their turn
+        if requests:
+            await all_in.wait()
+        for reply in replies.values():
+            if isinstance(reply, PlacementPassed):
+                raise reply
+        return [replies[at] for at in range(len(requests))]
+
+    async def read(
+        self, keys: Sequence[bytes], nodes_of: Callable[[bytes], Iterable[NodeId]], epoch: int
+    ) -> list[Copies]:
+        """The copies of the first of these keys, as many as make a page.
+
+        Raises:
+            NotReady: a node has named a version, and then failed to send it.
+            PlacementPassed: the replicas of a key have changed.
+        """
+        page = {key: Copies(key) for key in keys}
+        asked = ((node, key) for key in keys for node in nodes_of(key))
+        for (node, key), clock in (await self._batched(asked, epoch, version_only=True)).items():
+            page[key].clocks[node] = clock
+        sources = {key: self._sources(copies) for key, copies in page.items()}
+        asked = ((node, key) for key in keys for node in sources[key])
+        small = await self._batched(asked, epoch, version_only=False)
+        found, size_bytes = [], 0
+        for key, copies in page.items():
+            states = [
+                small.get((node, key)) or await self._large(node, key, epoch)
+                for node in sources[key]
+            ]
+            if len(states) > 1:
+                states = [encode_siblings(reduce(Siblings.merge, map(decode_siblings, states)))]
+            copies.state = states[0] if states else b""
+            found.append(copies)
+            size_bytes += len(copies.state)
+            if size_bytes >= PAGE_BYTES:
+                break
+        return found
+
+    def _sources(self, copies: Copies) -> list[NodeId]:
+        """One node for each version of a key; this one if it can be."""
+        by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
+        if own := copies.clocks.get(self._me):
+            by_clock[own] = self._me
+        return list(by_clock.values())
+
+    async def _batched(
+        self, asked: Iterable[tuple[NodeId, bytes]], epoch: int, *, version_only: bool
+    ) -> dict[tuple[NodeId, bytes], bytes]:
+        """The answers of nodes about keys, without those that they failed at or skipped."""
+        by_node: dict[NodeId, list[bytes]] = defaultdict(list)
+        for node, key in asked:
+            by_node[node].append(key)
+        requests = [
+            (node, ReplicaGets(batch, [version_only] * len(batch), epoch))
+            for node, keys in by_node.items()
+            for batch in (keys[at : at + KEYS_MAX] for at in range(0, len(keys), KEYS_MAX))
+        ]
+        answers: dict[tuple[NodeId, bytes], bytes] = {}
+        for (node, request), reply in zip(requests, await self.ask_all(requests), strict=True):
+            if isinstance(reply, CopiesHeld) and len(reply.data) == len(request.keys):
+                for at, key in enumerate(request.keys):
+                    if at not in reply.skipped:
+                        answers[node, key] = reply.data[at]
+        return answers
+
+    async def _large(self, node: NodeId, key: bytes, epoch: int) -> bytes:
+        [held] = await self.ask_all([(node, ReplicaGet(key, "", False, epoch))])
+        if isinstance(held, DynamoError) or not held.data:
+            why = held if isinstance(held, DynamoError) else "it has just dropped its copy"
+            raise NotReady(f"{node} did not send the key {key!r:.80}: {why}")
+        return held.data

@@ -1,0 +1,157 @@
+"""Restores the pages of a dump: reads what the primaries hold, merges, and sends them the result.
+
+Only primaries count towards W, and no hints are kept: a restore would fill their space, and
+anti-entropy brings the keys to a replica that is down. Each page waits for all primaries that can
+be reached, so that the slowest does not fall behind.
+"""
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
+from dynamo.core.dumps.states import Outcome, restored
+from dynamo.core.ids import NodeId, decode_key, prefixes_of
+from dynamo.core.joint_quorum import write_tally
+from dynamo.core.quorum import Conflicts, Verdict, WriteQuorum
+from dynamo.core.siblings import Siblings
+from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
+from dynamo.node.coverage import scans
+from dynamo.node.coverage.gathering import Copies, Gathering
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.replicas import ReplicaPut
+
+PAGE_S: Final = 5.0
+"""A page that has taken so long is answered as far as it is done."""
+
+
+class _Group(NamedTuple):
+    """What the keys of one bucket in one partition have in common."""
+
+    conflicts: Conflicts
+    quorum: WriteQuorum
+    preference: PreferenceList
+    reachable: Sequence[NodeId]
+
+
+class Restoring:
+    """Restores dumps."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        gathering: Gathering,
+        cluster_ms: Callable[[], int],
+        *,
+        stragglers_s_max: float,
+    ) -> None:
+        self._view = view
+        self._gathering = gathering
+        self._cluster_ms = cluster_ms
+        self._stragglers_s_max = stragglers_s_max
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def page(
+        self, states: Mapping[bytes, Siblings], *, is_own: bool, undelete: bool
+    ) -> Counter[Outcome]:
+        """Restore the first of these encoded keys, at least one; see `restored` for the flags.
+
+        It can be repeated after any error.
+
+        Raises:
+            UnknownBucketType: the type of a key is not active.
+            QuorumError: too few primaries of a key have answered, or stored it.
+            RequestError: the replicas have changed, or failed in between.
+        """
+        until_s, keys = self._clock_s() + PAGE_S, list(states)
+        outcomes: Counter[Outcome] = Counter()
+        while (done := outcomes.total()) < len(keys) and (not done or self._clock_s() < until_s):
+            epoch, began_s = self._view.ring.epoch, self._clock_s()
+            groups = self._groups(keys[done : done + scans.PAGE_KEYS])
+            nodes = {key: group.reachable for key, group in groups.items()}
+            found = await self._gathering.read(list(groups), nodes.__getitem__, epoch)
+            now_ms, puts = self._cluster_ms(), []
+            for copies in found:
+                group, held = groups[copies.key], decode_siblings(copies.state)
+                _require_quorum(group, copies.clocks, {})
+                outcome, state = restored(
+                    states[copies.key],
+                    held,
+                    group.conflicts,
+                    now_ms,
+                    is_own=is_own,
+                    undelete=undelete,
+                )
+                outcomes[outcome] += 1
+                if state is not None:
+                    puts.append((copies, encode_siblings(state)))
+            # What was read may have been deleted and collected since (`tombstones/collector.py`).
+            if self._clock_s() > began_s + self._stragglers_s_max:
+                raise DeadlineExceeded
+            await self._store(puts, groups, epoch)
+        return outcomes
+
+    def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _Group]:
+        partition_of = self._view.ring.partition_of
+        known: dict[tuple[bytes, int], _Group] = {}
+        groups = {}
+        for key in keys:
+            name = prefixes_of(key)[0], partition_of(key)
+            groups[key] = known.get(name) or known.setdefault(name, self._group(key))
+        return groups
+
+    def _group(self, key: bytes) -> _Group:
+        bucket_type, bucket, _ = decode_key(key)
+        properties = self._view.properties.of((bucket_type, bucket))
+        if properties is None:
+            raise UnknownBucketType(bucket_type)
+        quorum = replace(properties.write_quorum(), sloppy=False)
+        route = self._view.route(key, quorum.n, sloppy=False)
+        nodes = [slot.node for slot in route.slots]
+        return _Group(properties.conflicts, quorum, route.preference, nodes)
+
+    async def _store(
+        self, puts: Sequence[tuple[Copies, bytes]], groups: Mapping[bytes, _Group], epoch: int
+    ) -> None:
+        """Send each state to the primaries that lack it. Those for one node share messages."""
+        requests = [
+            (node, ReplicaPut(copies.key, state, "", epoch))
+            for copies, state in puts
+            for clock in [clock_of(state)]
+            for node in groups[copies.key].reachable
+            if copies.clocks.get(node) != clock
+        ]
+        failures: dict[bytes, dict[NodeId, DynamoError]] = defaultdict(dict)
+        for (node, put), reply in zip(
+            requests, await self._gathering.ask_all(requests), strict=True
+        ):
+            if isinstance(reply, DynamoError):
+                failures[put.key][node] = reply
+        for key, failed in failures.items():
+            _require_quorum(groups[key], set(groups[key].reachable) - failed.keys(), failed)
+
+
+def _require_quorum(
+    group: _Group, confirmed: Collection[NodeId], failed: Mapping[NodeId, DynamoError]
+) -> None:
+    """Check that these primaries are enough for a write.
+
+    Raises:
+        QuorumError: they are not.
+    """
+    primaries = group.preference.primaries
+    if len(confirmed) == len(primaries) >= group.quorum.n:
+        return
+    tally = write_tally(group.quorum, group.preference.sets)
+    tally.asked_all(group.preference.slots)
+    for node in primaries:
+        (tally.stored if node in confirmed else tally.failed)(primary=True, place=node)
+    if tally.verdict is not Verdict.MET:
+        what, needed, got = tally.shortfall()
+        error = QuorumError(what, needed=needed, got=got, definite=False)
+        lacking = (node for node in primaries if node not in confirmed)
+        error.reason = "; ".join(f"{node}: {failed.get(node, 'no answer')}" for node in lacking)
+        raise error

@@ -1,0 +1,82 @@
+"""Real clusters are dumped and restored, and both commands are killed half way."""
+
+import asyncio
+import signal
+from dataclasses import replace
+
+import pytest
+
+from dynamo.client.client import Client
+from dynamo.local.cluster import LocalCluster
+from tests.cluster.harness import dynamo, eventually, free_base_port
+from tests.cluster.witnesses import Witnesses
+
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
+
+KEYS = [f"k{number}" for number in range(20_000)]
+WITNESSED = 500
+
+
+def in_many_waves(config):
+    return replace(config, wave_bytes_max=1)
+
+
+async def run(cluster, *words, killed_when=None):
+    async with dynamo(*words, "--node", ",".join(cluster.urls)) as command:
+        if killed_when is not None:
+            await eventually(killed_when, within_s=120, what="it is half way")
+            assert await command.ends(signal.SIGKILL) == -signal.SIGKILL
+            return ""
+        out, errors = await command.process.communicate()
+        assert command.process.returncode == 0, errors.decode()
+        return out.decode()
+
+
+async def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(tmp_path):
+    file, partial = tmp_path / "a.dump", tmp_path / "a.dump.partial"
+    witnesses = Witnesses("load", keys=WITNESSED)
+
+    async with (
+        LocalCluster(
+            tmp_path / "five", nodes=5, base_port=free_base_port(6), adjust=in_many_waves
+        ) as five,
+        Client(five.urls, timeout_s=60) as client,
+    ):
+        bucket = client.bucket("b")
+        await bucket.set_properties({"allow_mult": True})
+        await bucket.put_many({key: key.encode() for key in KEYS})
+        await bucket.put_many(dict.fromkeys(KEYS[::10], b"sibling"))
+        await witnesses.write_all(five.urls)
+        async with witnesses.asking(five.urls):
+            await five.add()
+
+            async def moves():
+                return (await client.placement())["moving"]
+
+            def is_half_written():
+                return partial.exists() and partial.stat().st_size > 5 * len(KEYS)
+
+            await eventually(moves, within_s=60, what="partitions move")
+            await run(five, "dump", file, killed_when=is_half_written)
+            assert await moves()
+            assert f"{len(KEYS) + WITNESSED:,} keys" in await run(five, "dump", "--resume", file)
+        assert witnesses.wrong == []
+
+    async with (
+        LocalCluster(tmp_path / "three", nodes=3, base_port=free_base_port(3)) as three,
+        Client(three.urls[:1], timeout_s=60) as client,
+    ):
+
+        async def is_half_restored():
+            return (await client.stats())["vnode_puts_total"] > len(KEYS) / 3
+
+        await run(three, "restore", file, killed_when=is_half_restored)
+        assert "keys have these values" in await run(three, "restore", file)
+        found, load = await asyncio.gather(
+            client.bucket("b").get_many(KEYS),
+            client.bucket("load").get_many(map(str, range(WITNESSED))),
+        )
+    for number, (key, one) in enumerate(zip(KEYS, found, strict=True)):
+        siblings = [] if number % 10 else [b"sibling"]
+        assert sorted(value.body for value in one.siblings) == [key.encode(), *siblings]
+    assert all(one.values for one in load)

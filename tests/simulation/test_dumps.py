@@ -1,0 +1,433 @@
+"""Dumps miss no acknowledged write, and restores lose none, also during failures and moves."""
+
+import asyncio
+import itertools
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.codec import decode_siblings
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Increment, Update
+from dynamo.core.dumps.contents import Cursor, PageGiven, PageWanted, Preparation, Selection
+from dynamo.core.ids import Bucket, Key, decode_key, encode_key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
+from dynamo.node.coverage import dumping, scans
+from dynamo.storage.engine import Table
+from dynamo.storage.records import partition_prefix, place_of
+from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.copies import holders, primaries, unsettled
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+SIBLINGS = ClusterConfig(bucket_defaults={"allow_mult": True}, stragglers_s_max=1.0)
+THREE = Options(nodes=3, partitions=8, cluster=SIBLINGS)
+FIVE = replace(THREE, nodes=5)
+OTHER = replace(THREE, partitions=16, cluster=replace(SIBLINGS, name="other"))
+
+R2, W2 = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=2)
+R3, W3 = ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
+KEY = key_of("k")
+EVERYTHING = Selection()
+NOTICED_S = 3.0
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(scans, "PAGE_KEYS", 4)
+    monkeypatch.setattr(dumping, "HINTS_S_MAX", 5.0)
+
+
+async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
+    """The header and the pages. With `between`, failures are retried, as the command does."""
+    begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+    header, pages, cursor = begun.header, [], Cursor()
+    while cursor.partition < header.partitions:
+        wanted = PageWanted(
+            origin=header.origin,
+            selection=selection,
+            bucket_types=[entry.bucket_type for entry in header.buckets],
+            behind=begun.behind,
+            cursor=cursor,
+            best_effort=best_effort,
+        )
+        try:
+            pages.append(await world.ask(at, lambda api, wanted=wanted: api.dumps.page(wanted)))
+            cursor = pages[-1].cursor
+        except RequestError:
+            if between is None:
+                raise
+            begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+        if between is not None:
+            await between()
+    return header, pages
+
+
+def states_in(dump):
+    pairs = [pair for page in dump[1] for pair in zip(page.keys, page.states, strict=True)]
+    assert len(dict(pairs)) == len(pairs), "a key is dumped twice"
+    return {decode_key(key): decode_siblings(state) for key, state in pairs}
+
+
+async def prepared(world, dump, *, keep_properties=False):
+    asked = Preparation(dump[0], keep_properties)
+    return await world.ask("n1", lambda api: api.dumps.prepare(asked))
+
+
+async def restored(world, dump, at="n1", *, undelete=False):
+    assert not (await prepared(world, dump)).conflicts
+    outcomes = Counter()
+    for page in dump[1]:
+        given = PageGiven(dump[0].origin, page.keys, page.states, undelete)
+        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore(given)))
+    return outcomes
+
+
+def dump_of(fill, options=THREE):
+    async def scenario(world):
+        await world.start_all()
+        await fill(world)
+        return await dumped(world)
+
+    return in_world(0, options, scenario)
+
+
+async def values(world, key=KEY):
+    return seen_in(await get(world, "n1", key, R3)).values
+
+
+async def collected(world, key=KEY):
+    await until(lambda: not holders(world, key), within_s=200, every_s=1)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
+    acknowledged = {key_of(f"k{number}"): set() for number in range(30)}
+
+    async def source(world):
+        await world.start_all()
+        rng, numbers = world.rng("test"), itertools.count()
+
+        async def write():
+            key, text = rng.choice(list(acknowledged)), f"v{next(numbers)}"
+            try:
+                await put(world, rng.choice(world.names[:5]), key, text, W2)
+                acknowledged[key].add(text)
+            except (RequestError, ProcessDied):
+                pass
+
+        async def between():
+            await asyncio.gather(write(), write(), asyncio.sleep(rng.uniform(0, 0.05)))
+
+        world.crash(down := rng.choice(world.names[1:]))
+        for _ in range(90):
+            await write()
+        await world.start(down)
+        await world.start(world.add_machine())
+        await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
+        before = {key: set(texts) for key, texts in acknowledged.items()}
+        epoch, dump = world.node("n1").ring.epoch, await dumped(world, between=between)
+        await world.all_well()
+        assert world.node("n1").ring.epoch > epoch
+        return before, dump
+
+    async def target(world):
+        await world.start_all()
+        assert await restored(world, dump) == {"restored": len(states)}
+        assert await restored(world, dump, "n2") == {"kept": len(states)}
+        assert not unsettled(world, states)
+        assert {key: await get(world, "n3", key, R2) for key in states} == states
+
+    before, dump = in_world(seed, FIVE, source)
+    states = states_in(dump)
+    assert all(texts <= seen_in(states[key]).values for key, texts in before.items() if texts)
+    in_world(seed, OTHER, target)
+
+
+def test_a_write_that_only_stand_ins_hold_is_waited_for():
+    async def scenario(world):
+        await world.start_all()
+        owners = primaries(world.node("n1"), KEY)
+        at = next(name for name in world.names if name not in owners)
+        for name in owners:
+            world.crash(name)
+        await asyncio.sleep(NOTICED_S)
+        await put(world, at, KEY, "sloppy", W2)
+        with pytest.raises(NotReady, match=owners[0]):
+            await dumped(world, at)
+        assert all(page.may_lack for page in (await dumped(world, at, best_effort=True))[1])
+        await asyncio.gather(*map(world.start, owners))
+        await until(lambda: world.node(at).view.reachable.issuperset(owners), within_s=30)
+        if world.options.settings.hinted_handoff:
+            assert KEY in states_in(await dumped(world, at))
+        else:
+            with pytest.raises(NotReady, match="behind"):
+                await dumped(world, at)
+
+    in_world(0, FIVE, scenario)
+    in_world(0, replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)), scenario)
+
+
+def test_one_node_may_be_down_unless_a_bucket_takes_writes_with_one_copy():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "v", W2)
+        quick = Bucket(b"default", b"quick")
+        await world.ask("n1", lambda api: api.buckets.change(quick, {"w": 1, "dw": 1}))
+        world.crash("n3")
+        assert KEY in states_in(await dumped(world, selection=Selection(b"default", KEY.bucket)))
+        with pytest.raises(NotReady, match="n3"):
+            await dumped(world)
+
+    in_world(0, THREE, scenario)
+
+
+def test_damaged_records_count_as_silent_nodes():
+    def rot(world, name):
+        encoded = encode_key(KEY)
+        place = place_of(partition_prefix(world.node(name).ring.partition_of(encoded)), encoded)
+        world.corrupt(name, Table.OBJECTS, place, world.rng("rot"))
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "v", W3)
+        rot(world, "n1")
+        assert KEY in states_in(await dumped(world))
+        rot(world, "n2")
+        rot(world, "n3")
+        with pytest.raises(NotReady, match="damaged"):
+            await dumped(world)
+
+    quiet = replace(THREE, settings=replace(THREE.settings, anti_entropy=False))
+    in_world(0, quiet, scenario, excused=["a stored record is damaged"])
+
+
+def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
+    long = b"x" * 600
+    names = [b"a", b"ab", b"abc", b"b", long, *(long + b"%d" % number for number in range(40))]
+
+    async def scenario(world):
+        await world.start_all()
+        for name in names:
+            await put(world, "n2", KEY._replace(key=name), "v", W2, bytes_min=len(name) * 9)
+        for at in world.names:
+            await put(world, at, KEY._replace(bucket=b"large"), at, W3, bytes_min=400_000)
+        for prefix in (b"", b"ab", long, long + b"1"):
+            dump = await dumped(world, selection=Selection(b"default", KEY.bucket, prefix))
+            assert {key.key for key in states_in(dump)} == {
+                n for n in names if n.startswith(prefix)
+            }
+        return await dumped(world)
+
+    async def target(world):
+        await world.start_all()
+        assert await restored(world, dump) == {"restored": len(names) + 1}
+        assert await values(world, KEY._replace(bucket=b"large")) == {"n1", "n2", "n3"}
+
+    dump = in_world(0, THREE, scenario)
+    in_world(0, OTHER, target)
+
+
+def test_deleted_and_expired_keys_are_left_out_and_others_keep_their_instant():
+    async def fill(world):
+        await put(world, "n1", KEY, "v", W3)
+        await delete(world, "n1", KEY, R2, W2)
+        for name, ttl_s in (("gone", 1), ("soon", 4), ("touched", 4)):
+            asked = key_of(name), Value(body=b"v"), None, RequestOptions(ttl_s=ttl_s), 5
+            await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
+        longer = RequestOptions(ttl_s=12)
+        await world.ask("n1", lambda api: api.objects.touch(key_of("touched"), longer, 5))
+        await asyncio.sleep(2)
+
+    async def target(world):
+        await world.start_all()
+        await asyncio.sleep(6)
+        assert await restored(world, dump) == {"restored": 1, "expired": 1}
+        for wait_s, exists in ((2, True), (8, False)):
+            await asyncio.sleep(wait_s)
+            view = await world.ask(
+                "n2", lambda api: api.objects.get(key_of("touched"), NO_OPTIONS, 5)
+            )
+            assert view.exists == exists
+
+    dump = dump_of(fill)
+    assert {key.key for key in states_in(dump)} == {b"soon", b"touched"}
+    in_world(0, OTHER, target)
+
+
+def test_in_another_cluster_contexts_hold_and_concurrent_values_become_siblings():
+    async def target(world):
+        await world.start_all()
+        await put(world, "n2", KEY, "theirs", W2)
+        await restored(world, dump)
+        assert await values(world) == {"dumped", "theirs"}
+        await put(world, "n2", KEY, "newer", W2, context=states_in(dump)[KEY].context())
+        assert await restored(world, dump) == {"kept": 1}
+        assert await values(world) == {"newer", "theirs"}
+
+    dump = dump_of(lambda world: put(world, "n1", KEY, "dumped", W2))
+    in_world(0, OTHER, target)
+
+
+def test_a_key_with_a_tombstone_stays_deleted_unless_the_operator_wants_it_back():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "one", W3)
+        await put(world, "n2", KEY, "two", W3)
+        dump = await dumped(world)
+        await delete(world, "n1", KEY, R2, W2)
+        assert await restored(world, dump) == {"deleted": 1}
+        assert not await values(world)
+        await asyncio.gather(*(restored(world, dump, at, undelete=True) for at in world.names))
+        assert await restored(world, dump, undelete=True) == {"kept": 1}
+        await asyncio.sleep(30)  # longer than it takes to collect a tombstone
+        state = await get(world, "n2", KEY, R3)
+        assert (len(state), seen_in(state).values) == (2, {"one", "two"})
+
+    in_world(0, THREE, scenario)
+
+
+def test_a_running_actor_uses_no_dot_twice_after_its_collected_key_is_restored():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "dumped", W3)
+        dump = await dumped(world)
+        await put(world, "n1", KEY, "deleted", W3)
+        old_context = (await get(world, "n1", KEY, R3)).context()
+        await delete(world, "n1", KEY, R2, W3)
+        await collected(world)
+        assert await restored(world, dump) == {"restored": 1}
+        await put(world, "n1", KEY, "new", W3)
+        await put(world, "n2", KEY, "late", W3, context=old_context)
+        assert await values(world) == {"dumped", "new", "late"}
+
+    in_world(0, THREE, scenario)
+
+
+@pytest.mark.parametrize("writer", ["n1", "n2"])
+def test_a_collected_key_that_was_written_anew_is_left_alone(writer):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "dumped", W3)
+        dump = await dumped(world)
+        await delete(world, "n1", KEY, R2, W3)
+        await collected(world)
+        await put(world, writer, KEY, "new", W2)
+        assert await restored(world, dump, undelete=True) == {"kept": 1}
+        assert await values(world) == {"new"}
+
+    in_world(0, THREE, scenario)
+
+
+def test_data_types_come_back_whole_and_count_nothing_twice():
+    counter, members = Key(b"redis", b"0", b"counter"), Key(b"redis", b"0", b"set")
+
+    async def update(world, at, key, operation):
+        change = Update((operation,))
+        await world.call(at, lambda node: node.coordinator.update(key, change, R2, W3, timeout_s=5))
+
+    async def shown(world):
+        contents = [
+            await world.ask("n3", lambda api, key=key: api.objects.content(key, 5))
+            for key in (counter, members)
+        ]
+        return [content and content.value for content in contents]
+
+    async def scenario(world):
+        await world.start_all()
+        for at in world.names:
+            await update(world, at, counter, Increment(Kind.COUNTER, 5))
+            await update(world, at, members, Add(Kind.SET, (at.encode(),)))
+        dump = await dumped(world)
+        for key in (counter, members):
+            await delete(world, "n2", key, R2, W3)
+        assert await restored(world, dump, undelete=True) == {"restored": 2}
+        await update(world, "n1", counter, Increment(Kind.COUNTER, 1))
+        assert await restored(world, dump, undelete=True) == {"kept": 2}
+        assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
+        return dump
+
+    async def target(world):
+        await world.start_all()
+        await restored(world, dump)
+        await update(world, "n1", counter, Increment(Kind.COUNTER, 1))
+        await restored(world, dump)
+        assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
+
+    dump = in_world(0, THREE, scenario)
+    in_world(0, OTHER, target)
+
+
+def test_a_restore_needs_w_primaries_and_the_others_catch_up():
+    async def target(world):
+        await world.start_all()
+        world.crash("n3")
+        world.machines["n2"].disk.full = True
+        with pytest.raises(QuorumError) as raised:
+            await restored(world, dump)
+        assert "n2" in raised.value.reason
+        world.machines["n2"].disk.full = False
+        await restored(world, dump)
+        assert holders(world, KEY) == {"n1", "n2"}
+        await world.start("n3")
+        await until(lambda: "n3" in holders(world, KEY), within_s=120, every_s=1)
+
+    dump = dump_of(lambda world: put(world, "n1", KEY, "v", W2))
+    in_world(0, OTHER, target, excused=["a write could not be stored"])
+
+
+def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_move():
+    wide, own = Key(b"wide", b"b", b"k"), Key(b"default", b"own", b"k")
+
+    async def fill(world):
+        await world.ask("n1", lambda api: api.buckets.types.create(b"wide", {"n_val": 5, "w": 4}))
+        await world.ask("n1", lambda api: api.buckets.types.activate(b"wide"))
+        await world.ask("n1", lambda api: api.buckets.change(Bucket(*own[:2]), {"n_val": 2}))
+        for key in (wide, own):
+            asked = key, Value(body=b"v"), None, NO_OPTIONS, 5
+            await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
+        await world.all_well()
+
+    async def target(world):
+        await world.start_all()
+        assert await restored(world, dump) == {"restored": 2}
+        await world.all_well()
+        for key, n_val in ((wide, 3), (own, 2)):
+            assert world.node("n2").properties.of(key[:2]).n_val == n_val
+            view = await world.ask("n2", lambda api, key=key: api.objects.get(key, NO_OPTIONS, 5))
+            assert view.exists
+
+    dump = dump_of(fill, FIVE)
+    in_world(0, OTHER, target)
+
+
+def test_a_cluster_at_level_1_takes_only_what_it_can_store():
+    async def fill(world):
+        asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), 5
+        await world.ask("n1", lambda api: api.objects.put(*asked))
+
+    async def target(world):
+        for machine in world.machines.values():
+            machine.level_max = 1
+        await world.start_all()
+        with pytest.raises(LevelTooLow):
+            await prepared(world, dump)
+        given = PageGiven(dump[0].origin, dump[1][0].keys, dump[1][0].states)
+        with pytest.raises(BadRequest, match="level 2"):
+            await world.ask("n1", lambda api: api.dumps.restore(given))
+        assert not holders(world, KEY)
+        await put(world, "n1", KEY, "v", W3)
+        own = await dumped(world)
+        await delete(world, "n1", KEY, R2, W2)
+        assert await restored(world, own, undelete=True) == {"restored": 1}
+
+    dump = dump_of(fill)
+    in_world(0, OTHER, target)

@@ -1,0 +1,127 @@
+"""`dynamo dump` and `dynamo restore`, against nodes in this process."""
+
+# ruff: noqa: ASYNC240  the files are tiny
+
+import asyncio
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.client.client import Client
+from dynamo.commands import dump_requests
+from dynamo.errors import NotReady
+from dynamo.node.coverage import restoring, scans
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+
+NAMES = {f"k{number}" for number in range(12)}
+DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
+
+
+@pytest.fixture(autouse=True)
+def small_and_quick(monkeypatch, tmp_path):
+    monkeypatch.setattr(scans, "PAGE_KEYS", 2)
+    monkeypatch.setattr(restoring, "PAGE_S", 0.0)
+    monkeypatch.setattr(dump_requests, "PAUSES_S", (0.0,))
+    monkeypatch.chdir(tmp_path)
+
+
+class Served:
+    def __init__(self, node, url, client):
+        self.node, self.url, self.bucket = node, url, client.bucket("b")
+
+    async def run(self, *words, **how):
+        invoke = CliRunner(env={"DYNAMO_NODES": self.url}).invoke
+        return await asyncio.to_thread(invoke, main, words, catch_exceptions=False, **how)
+
+    async def names(self):
+        return {name async for name in self.bucket.list_keys()}
+
+    def fail_pages(self, *, after, times):
+        page, verdicts = self.node.dumping.page, [False] * after + [True] * times
+
+        async def failing(wanted):
+            if verdicts and verdicts.pop(0):
+                raise NotReady("n2 is down")
+            return await page(wanted)
+
+        self.node.dumping.page = failing
+
+
+@asynccontextmanager
+async def served(names=()):
+    async with running() as node, serving(node) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        async with Client([url]) as client:
+            for name in names:
+                await client.bucket("b").put(name, b"v")
+            yield Served(node, url, client)
+
+
+async def test_a_file_or_a_pipe_brings_the_selected_keys_to_another_cluster():
+    async with served(NAMES) as source, served() as target:
+        assert (await source.run("dump", str(DUMP))).exit_code == 0
+        assert (DUMP.stat().st_mode & 0o777, PARTIAL.exists()) == (0o600, False)
+        assert (await target.run("restore", "--check", str(DUMP))).exit_code == 0
+        assert (await target.run("restore", "--bucket", "typo", str(DUMP))).exit_code == 1
+        assert not await target.names()
+        await target.run("restore", "--bucket", "b", "--prefix", "k1", str(DUMP))
+        assert await target.names() == {"k1", "k10", "k11"}
+        piped = await source.run("dump", "-")
+        assert "9" in (await target.run("restore", "-", input=piped.stdout_bytes)).stdout
+        assert await target.names() == NAMES
+
+
+async def test_a_dump_overwrites_no_file():
+    DUMP.write_text("mine")
+    async with served() as source:
+        assert (await source.run("dump", str(DUMP))).exit_code == 1
+    assert DUMP.read_text() == "mine"
+
+
+async def test_nothing_of_a_torn_dump_is_restored():
+    async with served(NAMES) as source, served() as target:
+        DUMP.write_bytes((await source.run("dump", "-")).stdout_bytes[:-1])
+        refused = await target.run("restore", str(DUMP))
+        assert (refused.exit_code, await target.names()) == (1, set())
+        assert "cut off" in refused.stderr
+
+
+async def test_a_dump_outlasts_failures_and_is_resumed_behind_its_last_whole_page():
+    async with served(NAMES) as source, served() as target:
+        source.fail_pages(after=1, times=5)
+        assert (await source.run("dump", "other.dump")).exit_code == 0
+        source.fail_pages(after=3, times=3)
+        assert (await source.run("dump", "--retry", "0", str(DUMP))).exit_code == 1
+        assert not DUMP.exists()
+        PARTIAL.write_bytes(begun := PARTIAL.read_bytes()[:-5] + bytes(5000))
+        assert (await source.run("dump", "--resume", "--bucket", "b", str(DUMP))).exit_code == 1
+        assert PARTIAL.read_bytes() == begun
+        assert "12" in (await source.run("dump", "--resume", str(DUMP))).stdout
+        assert "12" in (await target.run("restore", str(DUMP))).stdout
+        assert await target.names() == NAMES
+
+
+async def test_deleted_keys_are_counted_and_come_back_on_request():
+    async with served({"k"}) as own:
+        await own.run("dump", str(DUMP))
+        await own.bucket.delete("k")
+        assert "--undelete" in (await own.run("restore", str(DUMP))).stdout
+        assert not await own.names()
+        await own.run("restore", "--undelete", str(DUMP))
+        assert await own.names() == {"k"}
+
+
+async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_are_accepted():
+    async with served({"k"}) as source, served() as target:
+        await source.bucket.set_properties({"allow_mult": True})
+        await target.bucket.set_properties({"r": 1})
+        await source.run("dump", str(DUMP))
+        refused = await target.run("restore", str(DUMP))
+        assert (refused.exit_code, await target.names()) == (1, set())
+        assert "allow_mult" in refused.stderr
+        await target.run("restore", "--keep-properties", str(DUMP))
+        assert await target.names() == {"k"}

@@ -1,0 +1,184 @@
+"""The file of a dump, the states in it, and the plan for its types and properties."""
+
+import hashlib
+import io
+import zlib
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.conflicts import visible_values
+from dynamo.core.dumps import frames
+from dynamo.core.dumps.buckets import entries_of, plan
+from dynamo.core.dumps.contents import BucketEntry, Cursor, Header, Origin, Page, Selection
+from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
+from dynamo.core.dumps.states import checked_states, restored
+from dynamo.core.expiry import values_of
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.touches import state_after_touch, touch_until
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, CodecError
+
+KEY = encode_key(Key(b"default", b"b", b"k"))
+A, B = b"a" * 8, b"b" * 8
+PAGES = [Page([KEY], [b"one"], Cursor(0, KEY)), Page([], [], Cursor(1)), Page([], [], Cursor(2))]
+
+
+def header_of(buckets=(), n_val=3):
+    return Header(
+        origin=Origin("test", 1),
+        began_at_ms=1,
+        level=2,
+        partitions=2,
+        n_val=n_val,
+        selection=Selection(),
+        buckets=list(buckets),
+    )
+
+
+def frames_of(*contents):
+    writer = FrameWriter()
+    return [FIRST_LINE, *map(writer.frame, contents)]
+
+
+def read(data):
+    reader = FrameReader(io.BytesIO(data).read)
+    return reader.header, list(reader.pages())
+
+
+FRAMES = frames_of(header_of(), *PAGES)
+WHOLE = b"".join(FRAMES)
+
+
+def test_a_dump_is_read_as_it_was_written():
+    assert read(WHOLE) == (header_of(), PAGES)
+
+
+def test_every_cut_and_every_changed_byte_is_refused():
+    for at in range(len(WHOLE)):
+        for data in (WHOLE[:at], WHOLE[:at] + bytes([WHOLE[at] ^ 1]) + WHOLE[at + 1 :]):
+            with pytest.raises(CodecError):
+                read(data)
+
+
+@pytest.mark.parametrize("order", ["0134", "01324", "012234", "012344", "0234"])
+def test_frames_that_are_missing_moved_or_repeated_are_refused(order):
+    with pytest.raises(CodecError):
+        read(b"".join(FRAMES[int(at)] for at in order))
+
+
+@given(st.binary(max_size=40), st.booleans())
+def test_any_body_under_a_right_checksum_is_read_or_refused(body, is_compressed):
+    body = zlib.compress(body) if is_compressed else body
+    framed = len(body).to_bytes(4) + body
+    with suppress(CodecError):
+        read(FIRST_LINE + framed + hashlib.sha256(FIRST_LINE + framed).digest())
+
+
+def test_a_frame_that_is_too_large_is_neither_written_nor_inflated(monkeypatch):
+    large = Page([KEY], [bytes(2000)], Cursor(2))
+    data = b"".join(frames_of(header_of(), large))
+    monkeypatch.setattr(frames, "ENCODED_BYTES_MAX", 1000)
+    with pytest.raises(CodecError):
+        read(data)
+    with pytest.raises(CodecError):
+        frames_of(large)
+
+
+def holding(counter=1, **value):
+    return encode_siblings(Siblings({A: (counter, (encode_value(Value(body=b"v", **value)),))}))
+
+
+@pytest.mark.parametrize(
+    ("key", "state"),
+    [
+        (b"no key", holding()),
+        (KEY, b""),
+        (KEY, holding()[:-2]),
+        (KEY, encode_siblings(Siblings({A: (1, (b"no value",))}))),
+        (KEY, holding(counter=2**63)),
+        (KEY, holding(content_type="text/plain\r\nSet-Cookie: a")),
+        (KEY, holding(meta=(("note", "a\nb"),))),
+        (KEY, holding(datatype_state=b"\x80")),
+        (KEY, holding(content_type="touch", deleted=True)),
+    ],
+)
+def test_a_state_that_would_break_requests_is_refused(key, state):
+    with pytest.raises(BadRequest):
+        checked_states([key], [state], 2)
+
+
+@given(st.integers(0, len(holding()) - 1), st.binary(max_size=4))
+def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
+    state = holding()[:at] + patch + holding()[at + len(patch) :]
+    with suppress(BadRequest):
+        [dumped] = checked_states([KEY], [state], 2)
+        restored(dumped, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=True)
+
+
+def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
+    state = EMPTY
+    for actor in (A, B):
+        state = state.write(actor, encode_value(Value(body=actor, expires_at_ms=10)), {}, 0)
+    touch = encode_value(touch_until(99))
+    state = state_after_touch(state, A, 1, touch, {}, Conflicts.SIBLINGS, 0)
+    _, after = restored(state, EMPTY, Conflicts.LATEST, 50, is_own=True, undelete=False)
+    assert [value.expires_at_ms for _, value in values_of(after)] == [99, 99]
+    assert [value.body for _, value in visible_values(after, Conflicts.LATEST)] == [B]
+    assert after.merge(state) is after
+
+
+def book_of(types=None, **buckets):
+    book = PropertyBook(types or {}, {})
+    for name, changes in buckets.items():
+        book.apply(book.decode(book.changed(Bucket(b"default", name.encode()), changes, "n1")))
+    return book
+
+
+def planned(source, target, *, nodes=5, n_val=3, keep=False):
+    header = header_of(entries_of(source, Selection()))
+    return plan(header, target, nodes=nodes, n_val=n_val, keep_properties=keep)
+
+
+def test_equal_clusters_need_nothing():
+    book = book_of({"t": {"datatype": "set"}}, b={"r": 1})
+    assert planned(book, book) == ({}, [], [])
+
+
+def test_what_is_missing_is_made_with_as_many_replicas_as_fit():
+    source = book_of({"usual": {}, "wide": {"n_val": 5, "w": 4}}, b={"ttl_s": 9, "r": 3})
+    missing = planned(source, book_of(), nodes=2, n_val=1).missing
+    assert missing[b"usual", b""]["n_val"] == 1
+    assert (missing[b"wide", b""]["n_val"], missing[b"wide", b""]["w"]) == (2, 2)
+    assert missing[b"default", b"b"] == {"ttl_s": 9, "r": 2}
+    assert (b"default", b"b") not in planned(source, book_of(), keep=True).missing
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "is_refused"),
+    [
+        (book_of({"t": {"n_val": 5}}), book_of({"t": {}}), False),
+        (book_of({"t": {"datatype": "set"}}), book_of({"t": {"datatype": "map"}}), True),
+        (book_of(b={"allow_mult": True}), book_of(b={"r": 1}), True),
+        (book_of(), book_of(b={"last_write_wins": True}), True),
+    ],
+)
+def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target, is_refused):
+    missing, notes, conflicts = planned(source, target)
+    assert (missing, bool(conflicts)) == ({}, is_refused)
+    accepted = planned(source, target, keep=True)
+    assert (sorted(accepted.notes), accepted.conflicts) == (sorted(notes + conflicts), [])
+    assert accepted.notes
+
+
+@pytest.mark.parametrize("properties", [b"[]", b"{", b'{"n_val":"many"}'])
+def test_invalid_properties_are_refused(properties):
+    header = header_of([BucketEntry(b"t", b"", properties)])
+    with pytest.raises(BadRequest):
+        plan(header, book_of(), nodes=3, n_val=3, keep_properties=False)
