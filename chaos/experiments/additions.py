@@ -1,9 +1,8 @@
-"""What became of additions to sets, and by whom those that are gone were overwritten. Pure.
+"""What became of additions to sets, and which write overwrote the lost ones. Pure.
 
-Where the last write wins a set has one *line*: what is left, the write that its writer had read,
-the one before, and so on. A lost addition has a line of its own. Where the two part, two clients
-wrote in place of the same value: the one whose write is on the line that is left hid the other's,
-and all that was built on that since.
+With last write wins, a set's final value has a *line*: its write, the write that this one's client
+had read, and so on. A lost addition has another line. Where the two part, two clients replaced the
+same value, and the write on the final line hid the other and all that built on it.
 """
 
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -11,34 +10,34 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import Place, by_object, ending
+from chaos.checkers.support.spans import extent
+from chaos.model.findings import Figure, RuleOutcome
 from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Operation, Outcome, Trial
 from chaos.workloads.elements import Loss, SetOutcome, held, set_outcome
 
-Place = tuple[str, str]
-"""Bucket and key."""
-
+NOTHING_LOST: Final = "with siblings no acknowledged addition is lost"
 
 _CALLED: Final = {Conflicts.SIBLINGS: "siblings", Conflicts.LWW: "last write wins"}
 
 
 def called(mode: Mode) -> str:
-    """A mode, so that one sees what becomes of concurrent sets: `last write wins, sloppy 2/2`."""
+    """A mode's name with its handling of conflicts first: `last write wins, sloppy 2/2`."""
     quorum = mode.name.removesuffix(f" {mode.conflicts}")
     return f"{_CALLED[mode.conflicts]}, {quorum}"
 
 
 class Overwritten(NamedTuple):
-    """An acknowledged addition that is gone, and how.
+    """An acknowledged addition that is gone.
 
     Attributes:
-        element: what was added.
-        write: by whom.
-        rival: where its line begins to differ from the one that is left; maybe the addition itself.
-        by: the write in place of the same value that hid the rival; see above.
-        fork: the write of that value; None if both began with nothing.
-        is_race: both clients were at it at the same time, and not on two sides of a cut. Else one
-            read the set after the other's addition was acknowledged, and was not shown it.
+        write: the write that added the `element`.
+        rival: the first write of its line that is not on the final line; maybe `write` itself.
+        by: the write on the final line that replaced the same value as `rival`.
+        fork: the write of that value; None if both began with an empty set.
+        is_race: the two clients overlapped in time, and no split was between them.
     """
 
     element: str
@@ -51,13 +50,12 @@ class Overwritten(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Additions:
-    """To one set.
+    """The additions to one set.
 
     Attributes:
-        tried: how many clients set out to make; who cannot read does not write.
-        outcome: what became of those that were sent.
-        siblings_max: the most values that anybody was shown at a time.
-        overwritten: what was lost, if the last write wins; in the order in which it was written.
+        tried: how many were begun; a client that cannot read the set writes nothing.
+        siblings_max: the most values in one answer.
+        overwritten: what last write wins lost, in the order of writing.
     """
 
     tried: int
@@ -65,29 +63,13 @@ class Additions:
     siblings_max: int
     overwritten: tuple[Overwritten, ...]
 
-    @property
-    def acknowledged_percent(self) -> float:
-        """Of those that were tried."""
-        return 100 * len(self.outcome.acknowledged) / self.tried if self.tried else 0.0
-
 
 def left(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[str]:
-    """What readers of an object are shown in the end.
-
-    Homes may hold several values of which the last wins; then those with the latest time. Several
-    only have it if they are from the same millisecond: which of them is shown, clients cannot know.
-    """
+    """The values that readers of a key may be shown in the end."""
     if conflicts is Conflicts.SIBLINGS:
         return held(trial.final, *place)
-    values = {
-        value.text: value.modified_at_ms
-        for state in trial.final
-        if state.primary and (state.bucket, state.key) == place
-        for value in state.values
-        if not value.deleted
-    }
-    latest_ms = max(values.values(), default=0)
-    return frozenset(text for text, at_ms in values.items() if at_ms == latest_ms)
+    states = [state for state in trial.final if (state.bucket, state.key) == place]
+    return frozenset(one.text for one in ending(place, states, None, 0).latest if not one.deleted)
 
 
 def additions(trial: Trial, place: Place, mode: Mode) -> Additions:
@@ -106,6 +88,42 @@ def additions(trial: Trial, place: Place, mode: Mode) -> Additions:
     )
 
 
+def sets_of(trial: Trial, mode: Mode) -> list[SetOutcome]:
+    """What became of each set of a mode; all keys of the trial must be sets."""
+    objects = by_object(op for op in trial.operations if op.mode == mode.name)
+    return [set_outcome(own, left(trial, place, mode.conflicts)) for place, own in objects.items()]
+
+
+def nothing_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
+    """Every acknowledged addition to a set with siblings is in the union of its final values."""
+    operations = {op.index: op for op in trial.operations}
+    modes = [mode for mode in trial.head.modes if mode.conflicts is Conflicts.SIBLINGS]
+    found = [one for mode in modes for one in sets_of(trial, mode)]
+    added = sum(len(one.acknowledged) for one in found)
+    return ruled(
+        NOTHING_LOST,
+        trial,
+        is_safety=True,
+        kept=f"all {counted(added, 'acknowledged addition')} are in their sets in the end",
+        broken=f"of {counted(added, 'acknowledged addition')} lost",
+        breaches=[
+            Breach(
+                f"element {loss.element}, added by {told(operations[loss.write])}, is gone",
+                (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
+            )
+            for one in found
+            for loss in one.losses
+        ],
+        unknown=unknown or ([] if added else ["nothing was added to any set"]),
+    )
+
+
+def lost_figure(label: str, mode: Mode, lost: float | None) -> Figure:
+    """A percentage of lost additions, which is predicted to be 0 with siblings."""
+    none = 0.0 if mode.conflicts is Conflicts.SIBLINGS else None
+    return Figure(label, lost, "%", predicted=none, tolerance=none)
+
+
 def _overwritten(
     trial: Trial, lines: "_Lines", losses: Sequence[Loss], values: frozenset[str]
 ) -> Iterator[Overwritten]:
@@ -120,9 +138,12 @@ def _overwritten(
         since = _since(winning, {operation.index for operation in own})
         own_since = _since(own, kept)
         if not since or not own_since:
-            continue  # what is left was made knowing it, and it is gone: no line explains that
+            continue  # the final value was built on it, so no fork explains the loss
         by, rival = since[-1], own_since[-1]
-        is_apart = by.side != rival.side and _is_broken(trial, rival)
+        is_apart = by.side != rival.side and any(
+            from_s <= rival.returned_s and rival.invoked_s <= until_s
+            for from_s, until_s in map(extent, trial.head.faults)
+        )
         yield Overwritten(
             element=loss.element,
             write=write,
@@ -138,21 +159,8 @@ def _since(line: Iterable[Operation], known: Container[int]) -> list[Operation]:
     return list(takewhile(lambda operation: operation.index not in known, line))
 
 
-def _is_broken(trial: Trial, operation: Operation) -> bool:
-    """Whether anything was broken while it was under way."""
-    return any(
-        fault.began.from_s <= operation.returned_s
-        and (fault.ended is None or operation.invoked_s <= fault.ended.until_s)
-        for fault in trial.head.faults
-    )
-
-
 class _Lines:
-    """Who based what on whose write, in an object of which readers are shown one value.
-
-    Attributes:
-        operations: all, by index.
-    """
+    """Which write was based on which, for a key that shows one value."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self.operations = {operation.index: operation for operation in operations}
@@ -168,11 +176,11 @@ class _Lines:
         return self._writers.get(read.shown[0]) if read is not None and read.shown else None
 
     def overlap(self, one: Operation, other: Operation) -> bool:
-        """Whether two clients were between their reads and the end of their writes at a time."""
+        """Whether two clients' spans from read to end of write overlap."""
         return self._begun_s(one) < other.returned_s and self._begun_s(other) < one.returned_s
 
     def _begun_s(self, write: Operation) -> float:
-        """When it was read what is written; of a blind write, when that was sent."""
+        """When the read before a write was sent; for a blind write, when that was sent."""
         read = self.operations.get(-1 if write.based_on is None else write.based_on)
         return (write if read is None else read).invoked_s
 

@@ -6,7 +6,7 @@ from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import percent_ok, quantile_ms
 from chaos.model.findings import Figure, Findings, Table
 from chaos.model.modes import Mode
-from chaos.model.recording import Action, Recording, Trial
+from chaos.model.recording import Action, Recording
 from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
@@ -32,7 +32,7 @@ class Baseline(Experiment):
     must_hold = "Every request is answered, and every rule holds."
     predicted = (
         "100 % are answered. The proxies add two hops to each message; what that costs depends on"
-        " how busy the machine is, so it is measured and not foretold."
+        " how busy the machine is, so it is measured and not predicted."
     )
     calm_trials = frozenset({MESH, DIRECT})
 
@@ -42,7 +42,7 @@ class Baseline(Experiment):
             *in_each([QUORUM], SetAdd, 10, keys=5),
             *in_each([QUORUM], Claims, 20),
         )
-        # A store that loses one write in some hundred is only seen by who writes thousands.
+        # A store that loses one write in some hundred is found only with thousands of writes.
         bulk = in_each([QUORUM], Bulk, 5)
         return tuple(
             TrialPlan(
@@ -60,47 +60,31 @@ class Baseline(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        answered = [
-            Figure(
-                label="requests answered",
-                trial=trial.name,
-                measured=percent_ok(trial.operations),
-                predicted=100.0,
-                tolerance=0.5,
-                unit="%",
-            )
-            for trial in recording.trials
-        ]
-        took = {trial.name: _took(trial) for trial in recording.trials}
-        rows = tuple(
-            (f"{name}, {share}", *(took[trial].get((name, share), "") for trial in (MESH, DIRECT)))
-            for name in ("read", "write")
-            for share in ("p50", "p99")
+        trials = {trial.name: trial for trial in recording.trials}
+        answered = tuple(
+            Figure("requests answered", percent_ok(trial.operations), "%", 100.0, 0.5, name)
+            for name, trial in trials.items()
         )
-        table = Table(
-            title="What the mesh costs",
-            said="From when a request was due until its answer, in milliseconds. Both ran on this"
-            " machine, one after the other, with the same load.",
-            columns=("", "through the mesh", "past it"),
-            rows=rows,
+
+        def took(name: str, action: Action, share: float) -> str:
+            own = (op for op in trials[name].operations if op.action is action and not op.note)
+            return f"{quantile_ms(own, share) or 0:.1f}"
+
+        table = Table.of(
+            "What the mesh of proxies costs",
+            "Milliseconds from when a request was due until its answer. Both trials ran on this"
+            " machine, one after the other.",
+            (
+                {"": f"{kind}, p{100 * share:.0f}", "through the mesh": took(MESH, action, share)}
+                | {"past it": took(DIRECT, action, share)}
+                for kind, action in (("read", Action.GET), ("write", Action.PUT))
+                for share in (0.5, 0.99)
+            ),
         )
-        worst = min(figure.measured or 0.0 for figure in answered)
         return Findings(
-            observed=f"{worst:.1f} % of requests were answered; the median write took"
-            f" {took[MESH]['write', 'p50']} ms through the mesh and"
-            f" {took[DIRECT]['write', 'p50']} ms past it.",
-            figures=tuple(answered),
+            observed=f"{min(one.measured or 0 for one in answered):.1f} % of requests were"
+            f" answered; the median write took {took(MESH, Action.PUT, 0.5)} ms through the mesh"
+            f" and {took(DIRECT, Action.PUT, 0.5)} ms past it.",
+            figures=answered,
             tables=(table,),
         )
-
-
-def _took(trial: Trial) -> dict[tuple[str, str], str]:
-    """Latencies in milliseconds, by kind of request and share."""
-    kinds = {"read": Action.GET, "write": Action.PUT}
-    shares = {"p50": 0.5, "p99": 0.99}
-    return {
-        (name, share): f"{quantile_ms(found, part) or 0:.1f}"
-        for name, action in kinds.items()
-        for share, part in shares.items()
-        if (found := [op for op in trial.operations if op.action is action and not op.note])
-    }

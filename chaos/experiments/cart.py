@@ -1,25 +1,24 @@
-"""E8: shopping carts in a partition, Dynamo's own example."""
+"""E8: shopping carts in a network split, Dynamo's own example."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from chaos.checkers.missed import by_object
 from chaos.checkers.support.messages import Breach, at, counted, ruled, told
-from chaos.experiments.additions import called, left
+from chaos.experiments.additions import called, left, lost_figure
 from chaos.experiments.cart_returns import Return, returns
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import HALVES, SIDES
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.half_split import halves
 from chaos.experiments.measuring import availability
-from chaos.model.faults import Cut, known
 from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
-from chaos.model.links import PAST, CutKind, preferred
+from chaos.model.links import preferred
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Operation, Recording, Trial
-from chaos.model.windows import Window, broken
+from chaos.model.recording import Operation, Trial
+from chaos.model.windows import broken
+from chaos.report.words import percent
 from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.cart import Cart
-from chaos.workloads.elements import CartOutcome, cart_outcome
+from chaos.workloads.elements import cart_outcome
 
 SLOPPY: Final = Mode(r=2, w=2, sloppy=True)
 STRICT: Final = Mode(r=2, w=2, sloppy=False)
@@ -34,50 +33,50 @@ KEPT: Final = "with siblings no item that was put in is lost"
 EXPLAINED: Final = "an item comes back only from a cart that did not know of its removal"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Carts:
+class Carts(NamedTuple):
     """All carts of one mode.
 
     Attributes:
-        outcomes: of each, by bucket and key.
+        added: items whose addition was acknowledged; `lost` are gone though nobody removed them.
+        removed: items whose removal was acknowledged; `back` are there anyway.
         returned: how items came back, if siblings are kept.
-        siblings_max: the most values that anybody was shown at a time.
     """
 
-    outcomes: Mapping[tuple[str, str], CartOutcome]
-    returned: tuple[Return, ...]
+    added: int
+    lost: list[Breach]
+    removed: int
+    back: int
+    returned: list[Return]
     siblings_max: int
-
-    @property
-    def added(self) -> int:
-        """Items whose adding was acknowledged."""
-        return sum(len(one.added) for one in self.outcomes.values())
-
-    @property
-    def lost(self) -> int:
-        """Those that nobody removed and that are gone."""
-        return sum(len(one.lost) for one in self.outcomes.values())
-
-    @property
-    def removed(self) -> int:
-        """Items whose removal was acknowledged."""
-        return sum(len(one.removed) for one in self.outcomes.values())
-
-    @property
-    def back(self) -> int:
-        """Those that are there all the same."""
-        return sum(len(one.returned) for one in self.outcomes.values())
 
 
 Found = Mapping[Mode, Carts]
 
 
+@each_trial
+def what_became_of_items(trial: Trial) -> Findings:
+    """Items that were lost, and items that came back."""
+    found = {mode: _carts(trial, mode) for mode in trial.head.modes}
+    kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
+    sloppy, last = found[SLOPPY], found[LAST]
+    return Findings(
+        observed=f"Sloppy with siblings: of {sloppy.added} items put in, {len(sloppy.lost)} were"
+        f" lost, and of {sloppy.removed} taken out, {sloppy.back} came back. Last write wins lost"
+        f" {len(last.lost)} of {last.added}, and {last.back} of {last.removed} came back.",
+        rules=(_kept(trial, kept), _explained(trial, kept)),
+        figures=tuple(figure for each in found.items() for figure in _figures(*each)),
+        availability=availability([trial]),
+        lanes=tuple(_lanes(trial, found)),
+        tables=(_table(found), *_back(trial, found)),
+    )
+
+
 class CartSplit(Experiment):
-    """Shopping carts in a partition."""
+    """Shopping carts in a network split."""
 
     id = "E8"
     name = "cart"
-    title = "Shopping carts in a partition"
+    title = "Shopping carts in a network split"
     hypothesis = (
         "A cart can always be added to, also while the cluster is split, and nothing that was put"
         " in is lost if concurrent carts are kept as siblings and joined. The price is that an item"
@@ -89,97 +88,62 @@ class CartSplit(Experiment):
         " in a concurrent cart all the time."
     )
     predicted = (
-        "Siblings with a sloppy quorum: every request is answered, 0 items are lost, some come"
-        " back. With a strict quorum as many requests are refused as the ring says. Last write wins"
-        " answers everything and loses what one side put in."
+        "Siblings with a sloppy quorum: every request is answered, no item is lost, some come back."
+        " With a strict quorum a request is refused if its side has too few primaries. Last write"
+        " wins answers everything and loses what one side put in."
     )
+    expect = (what_became_of_items,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        kind = CutKind(preferred(cuts))
-        return (
-            TrialPlan(
-                name=kind.value,
-                title=f"carts on both sides of a cut, links {PAST[kind]}",
-                sides=SIDES,
-                load=in_each((SLOPPY, STRICT, LAST), Cart, RATE_HZ, at_random=True, keys=8),
-                faults=(known(Cut(ways=HALVES, kind=kind, said="n1 n2 | n3 n4 n5"), 5),),
-            ),
-        )
-
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        found = {mode: _carts(trial, mode) for mode in trial.head.modes}
-        rows = availability(recording.trials)
-        return Findings(
-            observed=_in_words(found),
-            rules=(_kept(trial, found), _explained(trial, found)),
-            figures=tuple(_figures(trial, found)),
-            availability=rows,
-            lanes=tuple(_lanes(trial, found)),
-            tables=(_table(found), *_back(trial, found)),
-        )
+        load = in_each((SLOPPY, STRICT, LAST), Cart, RATE_HZ, at_random=True, keys=8)
+        return halves([preferred(cuts)], load, 5)
 
 
 def _carts(trial: Trial, mode: Mode) -> Carts:
     own = [operation for operation in trial.operations if operation.mode == mode.name]
     objects = by_object(own)
     values = {place: left(trial, place, mode.conflicts) for place in objects}
-    outcomes = {
-        place: cart_outcome(operations, values[place]) for place, operations in objects.items()
-    }
-    keeps = mode.conflicts is Conflicts.SIBLINGS
+    outcomes = {place: cart_outcome(objects[place], values[place]) for place in objects}
     return Carts(
-        outcomes=outcomes,
-        returned=tuple(
+        added=sum(len(one.added) for one in outcomes.values()),
+        lost=[
+            Breach(f"item {item} of {at(place)} is gone, though nobody took it out", (), place)
+            for place, one in outcomes.items()
+            for item in sorted(one.lost, key=int)
+        ],
+        removed=sum(len(one.removed) for one in outcomes.values()),
+        back=sum(len(one.returned) for one in outcomes.values()),
+        returned=[
             one
-            for place, operations in (objects.items() if keeps else ())
-            for one in returns(operations, values[place], outcomes[place].returned)
-        ),
-        siblings_max=max((len(op.shown) for op in own if op.shown is not None), default=0),
+            for place in (objects if mode.conflicts is Conflicts.SIBLINGS else ())
+            for one in returns(objects[place], values[place], outcomes[place].returned)
+        ],
+        siblings_max=max((len(op.shown or ()) for op in own), default=0),
     )
 
 
-def _with_siblings(found: Found) -> list[Carts]:
-    return [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
-
-
-# ---- rules
-
-
-def _kept(trial: Trial, found: Found) -> RuleOutcome:
-    kept = _with_siblings(found)
-    lost = [
-        (place, item)
-        for carts in kept
-        for place, outcome in carts.outcomes.items()
-        for item in sorted(outcome.lost, key=int)
-    ]
-    added = sum(carts.added for carts in kept)
+def _kept(trial: Trial, found: Sequence[Carts]) -> RuleOutcome:
+    added = sum(carts.added for carts in found)
     return ruled(
         KEPT,
         trial,
-        kept=f"all {counted(added, 'item')} that were put in and acknowledged are there, or"
-        " somebody asked to take them out",
-        broken="items are gone that nobody took out",
-        breaches=[Breach(f"item {item} of {at(place)}") for place, item in lost],
+        kept=f"all {counted(added, 'acknowledged item')} are in their carts, or were taken out",
+        breaches=[breach for carts in found for breach in carts.lost],
         unknown=[] if added else ["nothing was put into any cart"],
     )
 
 
-def _explained(trial: Trial, found: Found) -> RuleOutcome:
-    back = [one for carts in _with_siblings(found) for one in carts.returned]
-    removed = sum(carts.removed for carts in _with_siblings(found))
+def _explained(trial: Trial, found: Sequence[Carts]) -> RuleOutcome:
+    back = [one for carts in found for one in carts.returned]
+    removed = sum(carts.removed for carts in found)
     return ruled(
         EXPLAINED,
         trial,
         kept=f"of {counted(removed, 'item')} taken out {len(back)} came back, each from a cart"
-        " that was written without knowing of it",
-        broken="items came back from nowhere",
+        " that was written without knowing of the removal",
+        broken="came back from no concurrent cart",
         breaches=[
-            Breach(
-                f"item {one.item} of {at(one.removal.place)}, taken out by {told(one.removal)}",
-                (one.removal.index,),
-            )
+            Breach(f"item {one.item}, taken out by {told(one.removal)}", (one.removal.index,))
             for one in back
             if one.keeper is None
         ],
@@ -187,102 +151,57 @@ def _explained(trial: Trial, found: Found) -> RuleOutcome:
     )
 
 
-# ---- what is shown
-
-
-def _in_words(found: Found) -> str:
-    sloppy, last = found[SLOPPY], found[LAST]
-    return (
-        f"Sloppy with siblings: of {sloppy.added} items put in {sloppy.lost} were lost, and of"
-        f" {sloppy.removed} taken out {sloppy.back} came back. Last write wins lost {last.lost} of"
-        f" {last.added}, and {last.back} of {last.removed} came back all the same."
-    )
-
-
-def _figures(trial: Trial, found: Found) -> Iterator[Figure]:
-    for mode, carts in found.items():
-        keeps = mode.conflicts is Conflicts.SIBLINGS
-        yield Figure(
-            label=f"items lost, {called(mode)}",
-            measured=100 * carts.lost / carts.added if carts.added else None,
-            predicted=0.0 if keeps else None,
-            tolerance=0.0 if keeps else None,
-            unit="%",
-            trial=trial.name,
-        )
-        yield Figure(
-            label=f"removed items that came back, {called(mode)}",
-            measured=100 * carts.back / carts.removed if carts.removed else None,
-            unit="%",
-            trial=trial.name,
-        )
+def _figures(mode: Mode, of: Carts) -> Iterator[Figure]:
+    yield lost_figure(f"items lost, {called(mode)}", mode, percent(len(of.lost), of.added))
+    yield Figure(f"removed items that came back, {called(mode)}", percent(of.back, of.removed), "%")
 
 
 def _table(found: Found) -> Table:
-    return Table(
-        title="What became of the items",
-        said="Put in and taken out: acknowledged. Lost: put in, and gone though nobody asked to"
-        " take it out. Came back: taken out, and there in the end. To remember what was taken out"
-        " a cart would have to keep more than its items; Dynamo's, and these, do not.",
-        columns=("carts", "put in", "lost", "taken out", "came back", "siblings at most"),
-        rows=tuple(
-            (
-                called(mode),
-                str(carts.added),
-                str(carts.lost),
-                str(carts.removed),
-                str(carts.back),
-                str(carts.siblings_max),
-            )
-            for mode, carts in found.items()
+    return Table.of(
+        "What became of the items",
+        "Put in and taken out: acknowledged. Lost: put in, and gone though nobody took it out. Came"
+        " back: taken out, and there in the end. Carts do not record removals.",
+        (
+            {"carts": called(mode), "put in": of.added, "lost": len(of.lost)}
+            | {"taken out": of.removed, "came back": of.back, "siblings at most": of.siblings_max}
+            for mode, of in found.items()
         ),
     )
 
 
 def _back(trial: Trial, found: Found) -> Iterator[Table]:
-    """Some of what came back, if anything did."""
+    """Some of the items that came back, if any did."""
     back = [(mode, one) for mode, carts in found.items() for one in carts.returned]
     back.sort(key=lambda each: not _is_across(trial, each[1]))
-    if not back:
-        return
     across = sum(_is_across(trial, one) for _, one in back)
-    yield Table(
-        title="Where they came back from",
-        said="An item returns where carts are joined by union: whoever wrote the other cart had"
-        f" not seen the removal, as it was on the other side of the cut ({across} of"
-        f" {len(back)}) or wrote at the same time. Some of them:",
-        columns=("carts", "item", "taken out by", "stayed in the cart of", "joined by"),
-        rows=tuple(
+    if back:
+        yield Table.of(
+            "Where they came back from",
+            "Siblings are merged by union, so an item returns if another client wrote the cart"
+            f" without seeing the removal: on the other side of the split ({across} of {len(back)})"
+            " or at the same time. Some of them:",
             (
-                called(mode),
-                f"{one.item} of {one.removal.key}",
-                _who(one.removal),
-                _who(one.keeper),
-                "still beside it" if one.joined is None else _who(one.joined),
-            )
-            for mode, one in back[:TOLD_MAX]
-        ),
-    )
+                {
+                    "carts": called(mode),
+                    "item": f"{one.item} of {one.removal.key}",
+                    "taken out by": _who(one.removal),
+                    "kept by": _who(one.keeper),
+                    "merged by": _who(one.joined),
+                }
+                for mode, one in back[:TOLD_MAX]
+            ),
+        )
 
 
 def _is_across(trial: Trial, one: Return) -> bool:
-    """Whether it was removed on one side of the cut and kept on the other."""
+    """Whether it was removed on one side of the split and kept on the other."""
+    is_apart = one.keeper is not None and one.keeper.side != one.removal.side
+    return is_apart and _is_in_split(trial, one.removal)
+
+
+def _is_in_split(trial: Trial, write: Operation | None) -> bool:
     window = broken(trial)
-    return (
-        one.keeper is not None
-        and one.keeper.side != one.removal.side
-        and window is not None
-        and window.from_s <= one.removal.invoked_s < window.until_s
-    )
-
-
-def _is_kept_in(window: Window | None, one: Return) -> bool:
-    """Whether the cart that kept it was written then: that is seen best."""
-    return (
-        window is not None
-        and one.keeper is not None
-        and window.from_s <= one.keeper.invoked_s < window.until_s
-    )
+    return bool(write and window and window.from_s <= write.invoked_s < window.until_s)
 
 
 def _who(operation: Operation | None) -> str:
@@ -290,10 +209,9 @@ def _who(operation: Operation | None) -> str:
 
 
 def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
-    """The first return of which everything can be shown."""
+    """One return across the split, if possible with both writes made during it."""
     by_index = {operation.index: operation for operation in trial.operations}
-    window = broken(trial)
-    for one in sorted(found[SLOPPY].returned, key=lambda one: not _is_kept_in(window, one)):
+    for one in sorted(found[SLOPPY].returned, key=lambda one: not _is_in_split(trial, one.keeper)):
         removal, keeper, joined = one.removal, one.keeper, one.joined
         if keeper is None or joined is None or not _is_across(trial, one):
             continue
@@ -302,7 +220,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
             trial=trial.name,
             title=f"How item {one.item} came back into cart {removal.key}",
             said=f"{removal.client} took item {one.item} out (#{removal.index}), on side"
-            f" {removal.side} of the cut. {keeper.client} on side {keeper.side} wrote the cart"
+            f" {removal.side} of the split. {keeper.client} on side {keeper.side} wrote the cart"
             f" with it (#{keeper.index}): neither knew of the other, so both carts were kept."
             f" #{joined.index} of {joined.client} was shown both, and their union has the item.",
             operations=tuple(sorted({op.index for op in (*read, removal, keeper, joined)})),

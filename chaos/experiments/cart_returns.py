@@ -1,8 +1,7 @@
-"""Items that came back into carts, and in which cart they had stayed meanwhile. Pure.
+"""Finds the cart from which a removed item came back. Pure.
 
-Carts that do not know of each other are joined by union. So an item that was removed from one of
-them returns if it is still in the other, and Dynamo says so itself (4.4: "deleted items can
-resurface"). An item that returns from nowhere is another matter.
+Concurrent carts are merged by union, so an item removed from one returns if the other has it
+(Dynamo 4.4: "deleted items can resurface"). An item that returns from no such cart is a bug.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -14,15 +13,12 @@ from chaos.workloads.elements import changes, elements
 
 
 class Return(NamedTuple):
-    """An item that was removed, with an acknowledgement, and is there in the end.
+    """An item whose removal was acknowledged, and that is there in the end.
 
     Attributes:
-        item: the item.
-        removal: the write that removed it. Of several, the first that nothing explains, or else
-            the last.
-        keeper: a write of a cart with the item that knew as little of the removal as the removal
-            of it, if possible the one with which it was joined; None if there is none.
-        joined: the first read that knew of the removal and showed the item again, if any did.
+        removal: the write that removed it. Of several, the first without a keeper, else the last.
+        keeper: a write with the item that was concurrent with the removal, if there is one.
+        joined: the first read that had seen the removal and showed the item again, if any did.
     """
 
     item: str
@@ -34,13 +30,7 @@ class Return(NamedTuple):
 def returns(
     operations: Sequence[Operation], values: Collection[str], returned: Iterable[str]
 ) -> Iterator[Return]:
-    """How items came back into one cart with siblings.
-
-    Args:
-        operations: of one object, in the order of `index`, all of them.
-        values: what is there in the end.
-        returned: see `CartOutcome.returned`.
-    """
+    """How the `returned` items came back into one cart, from its operations and final values."""
     order = Causality(operations)
     removals = [(change.write, change.removed) for change in changes(operations)]
     for item in sorted(returned, key=int):

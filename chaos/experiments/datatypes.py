@@ -4,10 +4,8 @@ from collections.abc import Sequence
 
 from chaos.checkers.coverage import HINT, UNMET
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import HALVES, SIDES
+from chaos.experiments.half_split import halves
 from chaos.experiments.measuring import as_the_ring_says
-from chaos.model.faults import Cut, known
-from chaos.model.links import PAST, CutKind
 from chaos.model.modes import Conflicts, Mode
 from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.tallies import Tallies
@@ -26,13 +24,13 @@ class DataTypes(Experiment):
     name = "data-types"
     title = "Counters and sets are updated on both sides of a split"
     hypothesis = (
-        "Counters and sets lose no acknowledged update in a partition, although no client sends a"
+        "Counters and sets lose no acknowledged update in a split, although no client sends a"
         " context or resolves a conflict."
     )
     faults = "All links between n1 n2 and n3 n4 n5 are cut."
     must_hold = (
         "In the end every node shows each acknowledged increment once and each acknowledged member,"
-        " and replicas converge without a read."
+        " and replicas converge."
     )
     meets = (HINT, UNMET)
     predicted = (
@@ -42,13 +40,4 @@ class DataTypes(Experiment):
     expect = (as_the_ring_says,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        return tuple(
-            TrialPlan(
-                name=cut,
-                title=f"links {PAST[CutKind(cut)]}",
-                sides=SIDES,
-                load=in_each(MODES, Tallies, 25, keys=20),
-                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 n2 | n3 n4 n5")),),
-            )
-            for cut in cuts
-        )
+        return halves(cuts, in_each(MODES, Tallies, 25, keys=20))

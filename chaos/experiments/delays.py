@@ -1,7 +1,7 @@
-"""The delays of a network, from traced requests; and the journeys that are predicted from them.
+"""Measures the delays between nodes from traced requests, for the staleness model.
 
-A receipt tells how long a replica took: there and back. Where only the way there is delayed, the
-way back is half of what both take without any delay, and the rest is the way there.
+A receipt gives each replica's round trip. Only requests are delayed, so the way back is half of an
+undelayed round trip, and the rest is the way there.
 """
 
 from collections import defaultdict
@@ -16,10 +16,10 @@ from chaos.predictions.staleness import NO_TIME, Reading, Seconds, Writing
 from chaos.workloads.traced import took_s
 
 Pair = tuple[str, str]
-"""Who coordinates, and a replica."""
+"""Coordinator and replica."""
 
 _FEWEST: Final = 5
-"""Samples of a way; fewer say little of it."""
+"""Samples that a link needs."""
 
 
 class Delays(NamedTuple):
@@ -41,12 +41,7 @@ class Delays(NamedTuple):
 
     @classmethod
     def of(cls, undelayed: Iterable[Operation], delayed: Sequence[Operation]) -> Self:
-        """Measure.
-
-        Args:
-            undelayed: from a time in which nothing was delayed.
-            delayed: from the time that is to be predicted, with requests between nodes delayed.
-        """
+        """Measure from requests that were sent without delays, and from those with them."""
         both = [t for op in _answered(undelayed, Action.GET) for t in _away(op).values()]
         back_s = median(both) / 2 if both else 0.0
         writes, reads = (list(_answered(delayed, kind)) for kind in (Action.PUT, Action.GET))
@@ -59,7 +54,7 @@ class Delays(NamedTuple):
         )
 
     def missing(self, nodes: Sequence[str]) -> list[str]:
-        """Ways between nodes that were hardly measured."""
+        """The links that have too few samples."""
         return [
             f"{a}>{b}"
             for a in nodes

@@ -1,4 +1,4 @@
-"""E12: what is deleted while a primary is away does not come back with it."""
+"""E12: a key that is deleted while a primary is down does not come back with it."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -7,26 +7,15 @@ from typing import Final
 
 from chaos.checkers.support.counters import rise
 from chaos.checkers.support.messages import counted
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.tombstones import (
-    BURIED,
-    FORGOTTEN,
-    FORGOTTEN_S_MAX,
-    MISSING,
-    TORN,
-    deleted_places,
-    forgotten_after_s,
-    reads_after_deletion,
-    rules,
-    shown_again,
-    table,
-    without_value,
-)
+from chaos.experiments import tombstones
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.tombstones import BURIED, FORGOTTEN, FORGOTTEN_S_MAX, MISSING, TORN
+from chaos.experiments.watching import none_held
 from chaos.host.waiting import until
 from chaos.model.findings import Figure, Findings
 from chaos.model.links import CutKind, isolate
 from chaos.model.modes import Mode
-from chaos.model.recording import Recording
+from chaos.model.recording import Trial
 from chaos.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.scripted_deletes import Doomed, Fate
@@ -45,30 +34,52 @@ SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
 """Two waits, each a tenth longer than messages live (`dynamo/node/tombstones/collector.py`)."""
 
 
+@each_trial
+def none_comes_back(trial: Trial) -> Findings:
+    """What reads of deleted keys showed, and when the tombstones were collected."""
+    reads, after_s = tombstones.reads_after_deletion(trial), tombstones.forgotten_after_s(trial)
+    took = "Tombstones were left" if after_s is None else "No tombstone was left"
+    collected, expected = rise(trial, COLLECTED), len(tombstones.without_value(trial))
+    return Findings(
+        observed=f"{counted(len(tombstones.deleted_places(trial)), 'key')} were deleted while a"
+        f" node was dead or cut off. {len(tombstones.shown_again(trial))} of"
+        f" {counted(len(reads), 'later read')} showed a deleted value where that is forbidden."
+        f" {took} {after_s or FORGOTTEN_S_MAX:.1f} s after the split was healed.",
+        rules=tombstones.rules(trial),
+        figures=(
+            Figure(f"until no tombstone was left; {SETTLING_S:.1f} s are waits", after_s, "s"),
+            Figure("tombstones collected", collected, predicted=expected),
+            Figure(BURIED, trial.head.figures.get(BURIED)),
+        ),
+        tables=(tombstones.table(trial),),
+    )
+
+
 class Deletes(Experiment):
-    """What is deleted while a primary is away."""
+    """Keys are deleted while a primary is down."""
 
     id = "E12"
     name = "deletes"
-    title = "What is deleted while a primary is away"
+    title = "Keys are deleted while a primary is down"
     hypothesis = (
-        "A node that was away while a key was deleted still holds its value. It must not bring it"
-        " back, neither at once nor when the tombstones that tell of the deletion are forgotten."
+        "A node that was down while a key was deleted still holds the value. It must not bring it"
+        " back, neither at once nor after the tombstones are collected."
     )
     faults = (
-        "A node is killed; keys that live there are deleted, and some of them written again. When"
-        " it is back another node is cut off, on which keys are written that the others delete."
-        " Then all is well until no tombstone is left."
+        "A node is killed; some of its keys are deleted, and some of those written again. When it"
+        " is back, another node is cut off and takes writes to keys that the others delete. Then"
+        " the lab waits until no tombstone is left."
     )
     must_hold = (
-        "No deleted value is shown again or left anywhere, no value written since is lost, what was"
-        " written beside a deletion stays, and no tombstone goes while a node is away."
+        "No deleted value is read again or left on a node, no later write is lost, a write that is"
+        " concurrent with a delete stays, and no tombstone is collected while a primary is down."
     )
     predicted = (
-        "With nothing in the way a tombstone is forgotten after two waits, each a little longer"
-        f" than all that is under way can last, here {SETTLING_S:.1f} s together, and one look in"
-        " about five seconds."
+        "A tombstone is collected after two waits, each a little longer than any message can be"
+        f" under way: here {SETTLING_S:.1f} s together. The collector runs about every five"
+        " seconds."
     )
+    expect = (none_comes_back,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         primary, alone, *others = Random(seed).sample(NODES, len(NODES))
@@ -110,45 +121,17 @@ class Deletes(Experiment):
             async with stage.cut(cut, CutKind.REFUSE, f"{alone} | the others"):
                 await stage.noticed()
                 await _tear(stage, torn, alone)
-        await _forget(stage)
+        stage.say("waiting until no tombstone is left")
+        if await until(lambda: none_held(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX):
+            stage.mark(FORGOTTEN)
         for each in quorums:
             await each.write(stage.clients["script"], each.of(Fate.GONE)[:REVIVED], stage.rng)
         for each in (*quorums, torn):
             await each.look(stage.clients["everywhere"], each.keys)
 
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        deleted, reads, shown = (
-            deleted_places(trial),
-            reads_after_deletion(trial),
-            shown_again(trial),
-        )
-        after_s = forgotten_after_s(trial)
-        took = "Tombstones were left" if after_s is None else "No tombstone was left"
-        return Findings(
-            observed=f"{counted(len(deleted), 'key')} were deleted while a node was dead or cut"
-            f" off; {len(shown)} of {counted(len(reads), 'read')} after that showed what was"
-            f" deleted. {took} {after_s or FORGOTTEN_S_MAX:.1f} s after the cut was healed.",
-            rules=rules(trial),
-            figures=(
-                Figure(
-                    label=f"until no tombstone was left; {SETTLING_S:.1f} s of it are waits",
-                    measured=after_s,
-                    unit="s",
-                ),
-                Figure(
-                    label="tombstones forgotten",
-                    measured=rise(trial, COLLECTED),
-                    predicted=len(without_value(trial)),
-                ),
-                Figure(label=BURIED, measured=trial.head.figures.get(BURIED)),
-            ),
-            tables=(table(trial),),
-        )
-
 
 async def _change(stage: Stage, doomed: Doomed) -> None:
-    """Let the fates come over the keys."""
+    """Delete and write the keys as their fates say."""
     script = stage.clients["script"]
     stage.say(f"deleting and writing, {doomed.mode.name}")
     await doomed.delete(script, doomed.of(Fate.GONE, Fate.ANEW), stage.rng)
@@ -156,7 +139,7 @@ async def _change(stage: Stage, doomed: Doomed) -> None:
 
 
 async def _count_buried(stage: Stage, doomed: Sequence[Doomed], primary: str) -> None:
-    """Look whether those who are there still know what was deleted."""
+    """Count the deleted keys whose tombstone the living nodes still hold."""
     places = {(str(d.mode.conflicts), d.bucket, key) for d in doomed for key in d.of(Fate.GONE)}
     there = [node for node in stage.plan.nodes if node != primary]
     primaries = {place: stage.placements[place].primaries for place in places}
@@ -175,16 +158,3 @@ async def _tear(stage: Stage, torn: Doomed, alone: str) -> None:
     keys = [key for key in torn.keys if alone in stage.placements[places[key]].primaries]
     await torn.write(stage.clients["alone"], keys, stage.rng)
     await torn.delete(stage.clients["script"], keys, stage.rng)
-
-
-async def _forget(stage: Stage) -> None:
-    """Wait until no node holds a tombstone."""
-    stage.say("waiting until no tombstone is left")
-
-    async def none_left() -> bool:
-        figures = await stage.lab.observer.figures(stage.plan.nodes)
-        held = [seen["tombstones_held"] for seen in figures.values()]
-        return len(held) == len(stage.plan.nodes) and not any(held)
-
-    if await until(none_left, within_s=FORGOTTEN_S_MAX):
-        stage.mark(FORGOTTEN)

@@ -1,13 +1,14 @@
-"""An experiment: what is claimed, what is broken, what must hold; how it is done, what follows.
+"""An experiment: a claim, the trials that test it, and what follows from their recording.
 
-Doing and concluding are two things. `perform` breaks a real cluster and leaves a recording;
-`conclude` is a pure function of that recording, so a report can be made again, and a conclusion
-can be tested without a cluster.
+`perform` breaks a real cluster and leaves a recording. `conclude` is a pure function of that
+recording, so a report can be made again, and a conclusion can be tested without a cluster.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import ClassVar
+
+from msgspec.structs import replace
 
 from chaos.model.findings import Findings, RuleOutcome, joined
 from chaos.model.recording import Recording, Trial
@@ -16,27 +17,37 @@ from chaos.trial.playing import play
 from chaos.trial.stage import Stage
 
 Expectation = Callable[[Sequence[Trial]], Findings]
-"""Measures something in all trials, once, and says it as rules, figures, tables and words."""
+"""Measures something in all trials, and reports it as rules, figures, tables and words."""
+
+
+def each_trial(expectation: Callable[[Trial], Findings]) -> Expectation:
+    """Apply an expectation to each trial, and mark its figures with the trial's name."""
+
+    def of_one(trial: Trial) -> Findings:
+        found = expectation(trial)
+        figures = tuple(replace(figure, trial=trial.name) for figure in found.figures)
+        return replace(found, figures=figures)
+
+    return lambda trials: joined([of_one(trial) for trial in trials])
 
 
 class Experiment(ABC):
-    """One experiment; a file each in `experiments/`, found there by its name.
+    """One experiment; each has a file in `experiments/` and an entry in `catalogue.py`.
 
-    Most are data: trials with their load and faults, and what is expected of them. One that has to
-    act on what it sees has a script, `perform`; one whose conclusions hang together, a `conclude`.
+    Most are data: trials with load and faults, and expectations. Only one that must act on what it
+    sees has a script, `perform`.
 
     Attributes:
-        id: short, as lists and papers cite it: `E1`.
-        name: as commands have it: `half-split`.
-        title: as a heading.
-        hypothesis: what is claimed, in one or two sentences.
+        id: its number, e.g. `E1`.
+        name: its name on the command line, e.g. `half-split`.
+        hypothesis: the claim that it tests.
         faults: what is broken, and for how long.
         must_hold: what the store promises throughout.
         predicted: what should be measured, in words.
-        meets: what a run should meet at least once, or it proves nothing; see `checkers/met.py`.
-        calm_trials: those in which nothing is to be broken; others without a fault show nothing.
-        safety: rules of its own that hold for each trial, whatever the machine does.
-        expect: what is concluded besides.
+        meets: situations that a run must reach; see `checkers/coverage.py`.
+        calm_trials: those that have no fault on purpose.
+        safety: its own rules that are checked in each trial, however busy the machine is.
+        expect: what else is concluded.
     """
 
     id: ClassVar[str]
@@ -60,16 +71,12 @@ class Experiment(ABC):
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         """The trials of one run.
 
-        Args:
-            cuts: the ways to cut links that are asked for, of `refuse`, `drop`, `stall`; an
-                experiment that cuts nothing, or needs a certain way, does not look at them.
-            seed: of the run, for those whose trials are drawn.
+        `cuts` are the ways to cut links that the user allows: `refuse`, `drop`, `stall`. An
+        experiment may ignore them.
         """
 
     async def perform(self, stage: Stage) -> None:
-        """Do one trial: load, break, heal. The stage starts and ends the cluster, waits for
-        convergence afterwards and records.
-        """
+        """Run the load and the faults of one trial; the caller starts and ends the cluster."""
         await play(stage)
 
     def conclude(self, recording: Recording) -> Findings:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.experiments.experiment import Experiment
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.model.faults import Killed, Scheduled
 from chaos.model.findings import Findings
 from chaos.model.modes import Mode
@@ -18,9 +18,9 @@ OFF_S: Final = 3600.0
 ON_TIME: Final = "a value lives as long as its TTL says, through every node"
 
 
-def on_time(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def on_time(trial: Trial) -> Findings:
     """Whether reads before the expiry showed a value, and reads after it none."""
-    [trial] = trials
     answered = [op for op in trial.operations if op.outcome is Outcome.OK]
     alive_s = {op.place: op.invoked_s + TTL_S - SLACK_S for op in answered if op.note == WRITTEN}
     early = [op for op in answered if op.note == EARLY and op.returned_s < alive_s[op.place]]
@@ -35,8 +35,7 @@ def on_time(trials: Sequence[Trial]) -> Findings:
         ON_TIME,
         trial,
         kept=said,
-        broken="reads were wrong about an expiry",
-        breaches=[Breach(f"{told(op)} {op.note}", (op.index,)) for op in wrong],
+        breaches=[Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong],
         unknown=[] if early and late and at_wrong else [f"too few reads: {said}"],
     )
     return Findings(observed=f"{said}; {len(wrong)} were wrong.", rules=(rule,))
@@ -60,7 +59,7 @@ class Expiry(Experiment):
         "A value is shown until it expires, and not afterwards. What it replaced is never shown"
         " again, and no replica holds it in the end."
     )
-    predicted = "No figures: it is a matter of right or wrong."
+    predicted = "No figure is predicted; the rules decide."
     expect = (on_time,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

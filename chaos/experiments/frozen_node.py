@@ -1,19 +1,28 @@
-"""E14: a node stands still for longer than suspicion takes, and goes on as if nothing had been."""
+"""E14: a node is paused for longer than it takes to suspect it, and then resumes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from random import Random
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.measuring import ACTIONS, as_the_ring_says, percent_ok, quantile_ms
+from chaos.checkers.support.messages import counted, stated
+from chaos.checkers.support.objects import placements
+from chaos.checkers.support.spans import core
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measuring import (
+    ACTIONS,
+    all_up_s,
+    as_the_ring_says,
+    load_end_s,
+    percent_ok,
+    quantile_ms,
+)
 from chaos.model.faults import Paused, known
-from chaos.model.findings import Figure, Findings, RuleOutcome, Table
+from chaos.model.findings import Figure, Findings, Table
 from chaos.model.modes import Mode
 from chaos.model.recording import Fault, Operation, Outcome, Placement, Trial
 from chaos.model.windows import Window
-from chaos.predictions.availability import READ
+from chaos.report.words import percent
 from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -25,105 +34,93 @@ MODES: Final = (
 )
 
 FORGIVEN_S: Final = 1.0
-"""A silence of this length is nobody's death to the store: so long it can only wait."""
+"""No node is suspected after so short a silence."""
 
 PATIENCE_S: Final = 1.3
-"""Who asked it so shortly before it went on still waited, and had an answer after all."""
+"""A request sent this shortly before the pause ends may still be answered."""
 
 TAKEN_IN_S_MAX: Final = 10.0
 
-TAKEN_IN: Final = "who goes on is taken in again"
+TAKEN_IN: Final = "a node that resumes is seen as up again"
 
 
-def in_the_first_second(trials: Sequence[Trial]) -> Findings:
-    """Nobody may suspect it yet: answered is what two other primaries can do without it."""
-    [trial] = trials
+@each_trial
+def in_the_first_second(trial: Trial) -> Findings:
+    """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
-    figures = [_waiting(trial, pause, first, action) for action in ACTIONS]
-    shares = " and ".join(
-        f"{figure.measured or 0:.0f} % of {action}s"
-        for figure, action in zip(figures, ACTIONS, strict=True)
-    )
+    reads, writes = (_waiting(trial, pause, first, action) for action in ACTIONS)
     return Findings(
-        observed=f"In the first second the other nodes answered {shares}.",
-        figures=tuple(figures),
+        observed=f"In the first second the other nodes answered {reads.measured or 0:.0f} % of"
+        f" reads and {writes.measured or 0:.0f} % of writes.",
+        figures=(reads, writes),
         tables=(_by_second(trial, pause),),
     )
 
 
-def what_comes_late(trials: Sequence[Trial]) -> Findings:
-    """Writes of which nobody heard while it stood still, and that turn up when it goes on."""
-    [trial] = trials
+@each_trial
+def what_comes_late(trial: Trial) -> Findings:
+    """Writes that got no answer during the pause, and appeared only after it."""
     [pause] = trial.head.faults
-    unheard, late = _unheard(trial, pause), [*_late(trial, pause)]
+    paused = Window(pause.began.from_s, core(pause).until_s)
+    unheard = [op for op in paused.of(trial) if op.is_write and op.outcome is Outcome.INFO]
+    seen = {value.text for state in trial.final for value in state.values}
+    seen |= {text for op in trial.operations for text in op.shown or ()}
+    seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
+    late = sum(write.written in seen for write in unheard)
     return Findings(
-        observed=f"{counted(len(unheard), 'write')} got no answer while {pause.targets[0]} stood"
-        f" still; {len(late)} of them were first seen after it went on.",
+        observed=f"{counted(len(unheard), 'write')} got no answer while {pause.targets[0]} was"
+        f" paused; {late} of them were first seen after it resumed.",
         figures=(
-            Figure(label="writes without an answer while it stood still", measured=len(unheard)),
-            Figure(label="of these, seen only after it went on", measured=len(late)),
+            Figure("writes without an answer during the pause", len(unheard)),
+            Figure("of these, seen only after it", late),
         ),
     )
 
 
-def taken_in_again(trials: Sequence[Trial]) -> Findings:
-    """All nodes take each other for up soon after it goes on."""
-    [trial] = trials
+@each_trial
+def taken_in_again(trial: Trial) -> Findings:
+    """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
-    after_s = _taken_in_after_s(trial, pause)
-    return Findings(
-        rules=(_taken_in(trial, pause, after_s),),
-        figures=(Figure(label="until all took each other for up", measured=after_s, unit="s"),),
+    resumed_s = core(pause).until_s
+    up_s = all_up_s(trial, resumed_s)
+    after_s = None if up_s is None else up_s - resumed_s
+    when = "never again" if after_s is None else f"{after_s:.1f} s after the pause"
+    rule = stated(
+        TAKEN_IN,
+        trial,
+        f"all nodes saw each other as up {when}; the limit is {TAKEN_IN_S_MAX:g} s",
+        holds=after_s is not None and after_s <= TAKEN_IN_S_MAX,
+        unknown="" if pause.ended else "the node never resumed",
     )
+    return Findings(rules=(rule,), figures=(Figure("until all saw all as up", after_s, "s"),))
 
 
 def _asked_of_others(trial: Trial, pause: Fault, window: Window) -> list[Operation]:
     return [operation for operation in window.of(trial) if operation.node not in pause.targets]
 
 
-def _went_on_s(pause: Fault) -> float:
-    return float("inf") if pause.ended is None else pause.ended.from_s
-
-
-# ---- what waits
-
-
 def _waiting(trial: Trial, pause: Fault, window: Window, action: str) -> Figure:
-    """What the others answered before they could suspect anybody, and what they could."""
-    primaries = {(where.bucket, where.key): where for where in trial.head.placements}
-    modes = {mode.name: mode for mode in trial.head.modes}
-    [frozen] = pause.targets
-    asked = [
-        operation
-        for operation in _asked_of_others(trial, pause, window)
-        if operation.action in ACTIONS[action]
-    ]
-    possible = [
-        is_read_without(frozen, primaries[operation.place], modes[operation.mode])
-        if action == READ
-        else is_written_without(
-            frozen, primaries[operation.place], modes[operation.mode], operation.node
-        )
-        for operation in asked
-    ]
-    return Figure(
-        label=f"{action}s answered in the first second, by other nodes",
-        measured=percent_ok(asked),
-        predicted=100 * sum(possible) / len(possible) if possible else None,
-        tolerance=6.0,
-        unit="%",
-        trial=trial.name,
+    """What the other nodes answered before they could suspect it, and what was possible."""
+    [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
+    asked = [op for op in _asked_of_others(trial, pause, window) if op.action in ACTIONS[action]]
+    possible = sum(
+        is_written_without(frozen, placements(trial)[op.place], modes[op.mode], op.node)
+        if op.is_write
+        else is_read_without(frozen, placements(trial)[op.place], modes[op.mode])
+        for op in asked
     )
+    label = f"{action}s answered in the first second, by other nodes"
+    return Figure(label, percent_ok(asked), "%", percent(possible, len(asked)), tolerance=6.0)
 
 
 def is_read_without(frozen: str, where: Placement, mode: Mode) -> bool:
-    """Whether a read is answered while one node is silent, and nobody knows."""
+    """Whether a read meets R while one node is frozen and not yet suspected."""
     return sum(primary != frozen for primary in where.primaries) >= mode.r
 
 
 def is_written_without(frozen: str, where: Placement, mode: Mode, node: str) -> bool:
-    """The same of a write: a primary coordinates it, and replaces who is silent, if it may."""
+    """Whether a write meets W then. Its coordinator replaces a silent primary if it is sloppy."""
     coordinator = node if node in where.primaries else where.primaries[0]
     if coordinator == frozen:
         return False
@@ -131,26 +128,24 @@ def is_written_without(frozen: str, where: Placement, mode: Mode, node: str) -> 
 
 
 def _by_second(trial: Trial, pause: Fault) -> Table:
-    """What was answered, and how long it took, from a second before it stopped."""
-    groups = [(mode.name, action) for mode in trial.head.modes for action in ACTIONS]
-    last_s = trial.head.mark_s("quiet") or trial.head.duration_s
-    rows = []
-    for second in range(-1, int(last_s - pause.began.until_s)):
-        from_s = pause.began.until_s + second
-        asked = _asked_of_others(trial, pause, Window(from_s, from_s + 1))
-        cells = [
-            _cell([op for op in asked if op.mode == mode and op.action in ACTIONS[action]])
-            for mode, action in groups
-        ]
-        is_still = second >= 0 and from_s < _went_on_s(pause)
-        rows.append((f"{second} to {second + 1}", "stands still" if is_still else "goes", *cells))
-    return Table(
-        title="Second by second",
-        said="What was asked of the other nodes: percent answered, and the 90th percentile of the"
-        " time that took. First requests wait for the node; when it is suspected, stand-ins are"
-        " asked at once. Seconds count from the moment it stopped.",
-        columns=("second", "the node", *(f"{mode}, {action}s" for mode, action in groups)),
-        rows=tuple(rows),
+    from_s, until_s = core(pause)
+    return Table.of(
+        "Second by second",
+        "Requests to the other nodes: percent answered, and the 90th percentile of their latency."
+        " At first they wait for the paused node; once it is suspected, stand-ins are asked at"
+        " once. Seconds count from the start of the pause.",
+        (
+            {"second": f"{n} to {n + 1}", "node": "paused" if 0 <= n < until_s - from_s else "runs"}
+            | {
+                f"{mode.name}, {name}s": _cell(
+                    [op for op in asked if op.mode == mode.name and op.action in actions]
+                )
+                for mode in trial.head.modes
+                for name, actions in ACTIONS.items()
+            }
+            for n in range(-1, int(load_end_s(trial) - from_s))
+            for asked in [_asked_of_others(trial, pause, Window(from_s + n, from_s + n + 1))]
+        ),
     )
 
 
@@ -161,81 +156,26 @@ def _cell(operations: Sequence[Operation]) -> str:
     return f"{answered:.0f} %" + ("" if took_ms is None else f", {took_ms:.0f} ms")
 
 
-# ---- what comes late
-
-
-def _unheard(trial: Trial, pause: Fault) -> list[Operation]:
-    """Writes that were sent while it stood still, and of which nobody knows what became."""
-    window = Window(pause.began.from_s, _went_on_s(pause))
-    return [op for op in window.of(trial) if op.is_write and op.outcome is Outcome.INFO]
-
-
-def _late(trial: Trial, pause: Fault) -> Iterator[Operation]:
-    """Those of them that were seen, and by no reader before it went on."""
-    early, ever = set[str](), set[str]()
-    for operation in trial.operations:
-        ever.update(operation.shown or ())
-        if operation.returned_s < _went_on_s(pause):
-            early.update(operation.shown or ())
-    ever.update(value.text for state in trial.final for value in state.values)
-    for write in _unheard(trial, pause):
-        if write.written in ever and write.written not in early:
-            yield write
-
-
-# ---- who is taken in again
-
-
-def _taken_in_after_s(trial: Trial, pause: Fault) -> float | None:
-    """How long after it went on all nodes took all for up, for good; by the looks at them."""
-    members = len(trial.head.nodes)
-    after = [sample for sample in trial.samples if sample.at_s >= _went_on_s(pause)]
-    since_s: float | None = None
-    for sample in after:
-        ups = [seen.get("up", 0) for seen in sample.nodes.values()]
-        if len(ups) < members or min(ups) < members:
-            since_s = None
-        elif since_s is None:
-            since_s = sample.at_s - _went_on_s(pause)
-    return since_s
-
-
-def _taken_in(trial: Trial, pause: Fault, after_s: float | None) -> RuleOutcome:
-    [frozen] = pause.targets
-    when = "never" if after_s is None else f"only {after_s:.1f} s later"
-    return ruled(
-        TAKEN_IN,
-        trial,
-        kept=f"all nodes took each other for up at most {after_s or 0:.1f} s after {frozen} went"
-        f" on, of {TAKEN_IN_S_MAX:g} s it may take",
-        broken="nodes were not taken in again in time",
-        breaches=[Breach(f"after {frozen} went on, all took each other for up {when}")]
-        if after_s is None or after_s > TAKEN_IN_S_MAX
-        else [],
-        unknown=[] if pause.ended is not None else [f"{frozen} never went on"],
-    )
-
-
 class FrozenNode(Experiment):
-    """A node stands still, and goes on as if nothing had been."""
+    """A node is paused, and resumes."""
 
     id = "E14"
     name = "frozen-node"
-    title = "A node stands still, and goes on as if nothing had been"
+    title = "A node is paused, and resumes"
     hypothesis = (
-        "A node that stands still looks like a slow one: until the others stop waiting for it,"
-        " requests that need it fail, and no others. When it goes on it does what it was asked long"
-        " ago; each such write is a sibling of what it did not know, and hides nothing."
+        "A paused node looks like a slow one. Until it is suspected, only requests that need it"
+        " fail. When it resumes, it carries out old requests; each such write becomes a sibling and"
+        " hides nothing."
     )
     faults = "SIGSTOP for one node, its connections open; SIGCONT about seven seconds later."
     must_hold = (
-        "Nothing acknowledged is lost or hidden by what comes late, siblings are exact, replicas"
-        f" converge, and all nodes take each other for up within {TAKEN_IN_S_MAX:g} s."
+        "Late writes lose or hide no acknowledged write, siblings are exact, replicas converge, and"
+        f" all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
     )
     predicted = (
-        "In the first second, when nobody may suspect it yet: answered is what another node can"
-        " coordinate, and what two other primaries are enough for. Once it is known: what the ring"
-        " says of four nodes. Who asks the node itself has no answer."
+        "In the first second, a request is answered if another node coordinates it and the other"
+        " primaries suffice. Once the node is suspected, the cluster behaves like one of four"
+        " nodes. The paused node answers nothing."
     )
     expect = (
         partial(as_the_ring_says, tail_s=PATIENCE_S),

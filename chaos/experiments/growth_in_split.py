@@ -25,21 +25,22 @@ class GrowthInSplit(Experiment):
     name = "growth-in-split"
     title = "Two nodes join while two of five members are cut off"
     hypothesis = (
-        "A majority can begin to grow the cluster while a minority goes on with the old placement."
-        " A moving partition needs quorums of its old and of its new replicas, so no strict read"
-        " on either side misses an acknowledged write."
+        "The majority can begin to grow the cluster while the minority keeps the old assignment of"
+        " partitions to nodes. A request for a moving partition needs a quorum of its old and of"
+        " its new replicas, so no strict read with R + W > N is stale on either side."
     )
     faults = (
-        "n1 and n2 are cut off. An operator on the other side lets n6 and n7 join. Then the cut is"
-        " healed."
+        "A network split cuts off n1 and n2. An operator on the other side lets n6 and n7 join."
+        " Then the split is healed."
     )
     must_hold = (
-        "No strict read is stale, nothing acknowledged is lost, siblings are exact, and after the"
-        " cut the move ends by itself."
+        "No strict read is stale, no acknowledged write is lost, siblings are exact, and after the"
+        " split the move ends by itself."
     )
     meets = (HINT, UNMET)
     predicted = (
-        "Partitions with a replica on n1 or n2 finish moving only after the cut. Until then, strict"
+        "New nodes take over some partitions (ranges of keys) and copy their keys: the move. It"
+        " cannot end during the split, because n1 and n2 hold some of them. Until then, strict"
         " requests fail where too few replicas are on the client's side, and sloppy reads may be"
         " stale."
     )

@@ -1,4 +1,4 @@
-"""E1: half of the cluster does not hear the other half."""
+"""E1: the network splits the cluster in two."""
 
 from collections.abc import Sequence
 
@@ -9,11 +9,12 @@ from chaos.experiments.partitions import stale_by_side
 from chaos.model.faults import Cut, known
 from chaos.model.links import PAST, CutKind, split
 from chaos.model.modes import Mode
-from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.trial.plan import AFTER_S, CALM_S, NODES, ClientPlan, Flow, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
 SIDES = {"A": NODES[:2], "B": NODES[2:]}
 HALVES = split(list(SIDES.values()))
+SPLIT = "n1 n2 | n3 n4 n5"
 
 MODES = (
     Mode(r=2, w=2, sloppy=False),
@@ -24,6 +25,31 @@ MODES = (
 )
 
 
+def halves(
+    cuts: Sequence[str],
+    load: Sequence[Flow],
+    lasts_s: float = 6.0,
+    *,
+    clients: Sequence[ClientPlan] = (),
+    calm_s: float = CALM_S,
+    after_s: float = AFTER_S,
+) -> tuple[TrialPlan, ...]:
+    """For each way to cut links, a trial that splits n1 n2 from n3 n4 n5."""
+    return tuple(
+        TrialPlan(
+            name=cut,
+            title=f"links {PAST[CutKind(cut)]}",
+            sides=SIDES,
+            clients=clients,
+            load=load,
+            faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said=SPLIT), lasts_s),),
+            calm_s=calm_s,
+            after_s=after_s,
+        )
+        for cut in cuts
+    )
+
+
 class HalfSplit(Experiment):
     """Two of five nodes do not hear the other three."""
 
@@ -31,15 +57,14 @@ class HalfSplit(Experiment):
     name = "half-split"
     title = "Two of five nodes do not hear the other three"
     hypothesis = (
-        "Availability under a partition is chosen with each request. A strict quorum is answered"
-        " only where enough primaries of the key are on the client's side; a sloppy one is answered"
-        " wherever there are enough nodes. Where stand-ins count, or R + W is not above N, reads"
-        " may be stale."
+        "Each request chooses its availability in a network split. A strict quorum is answered only"
+        " where enough primaries of the key are on the client's side, a sloppy one wherever there"
+        " are enough nodes. Reads may be stale unless the quorum is strict and R + W > N."
     )
     faults = "All links between n1 n2 and n3 n4 n5 are cut."
     must_hold = (
-        "Nothing acknowledged is lost, siblings are exact, nothing comes back, replicas converge"
-        " without a read."
+        "No acknowledged write is lost, siblings are exact, no deleted value comes back, and"
+        " replicas converge."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
@@ -50,13 +75,4 @@ class HalfSplit(Experiment):
     expect = (as_the_ring_says, stale_by_side)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        return tuple(
-            TrialPlan(
-                name=cut,
-                title=f"links {PAST[CutKind(cut)]}",
-                sides=SIDES,
-                load=in_each(MODES, Registers, 25, keys=40),
-                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 n2 | n3 n4 n5")),),
-            )
-            for cut in cuts
-        )
+        return halves(cuts, in_each(MODES, Registers, 25, keys=40))

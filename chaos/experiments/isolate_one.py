@@ -16,7 +16,7 @@ ALONE = "n1"
 SIDES = {"alone": (ALONE,), "others": tuple(node for node in NODES if node != ALONE)}
 
 CLIENTS = (*crew({"alone": SIDES["alone"]}, each=2), *crew({"others": SIDES["others"]}))
-"""A third of them with the node that is alone, or little could be said of it."""
+"""A third of them ask the lone node, so that it gets enough requests to count."""
 
 
 class IsolateOne(Experiment):
@@ -26,25 +26,26 @@ class IsolateOne(Experiment):
     name = "isolate-one"
     title = "One node hears nobody"
     hypothesis = (
-        "A cluster of five goes on as if nothing had happened when one node is cut off: every key"
-        " still has two primaries among the others. Who is alone can only serve requests for a"
-        " single replica, and shows what it knew before."
+        "When one of five nodes is cut off, every key still has two primaries among the others, so"
+        " they answer all requests for up to two replicas. The lone node answers only requests for"
+        " one replica, from its own data."
     )
     faults = f"All links between {ALONE} and the others are cut."
     must_hold = (
-        "Nothing acknowledged is lost, siblings are exact, strict quorums that overlap are never"
-        " stale, replicas converge without a read."
+        "No acknowledged write is lost, siblings are exact, strict reads with R + W > N are never"
+        " stale, and replicas converge."
     )
     meets = (HINT, UNMET)
     predicted = (
-        "Among the others everything is answered but W=3, which needs all primaries of the key."
-        " Alone, no two replicas can be had: strict or sloppy, R=W=2 is answered to nobody; one"
-        " replica is always there if stand-ins count, and for the node's own keys if they do not."
+        "The others answer everything except W=3 for keys with a primary on the lone node. That"
+        " node answers nothing with R=2 or W=2. With R=W=1 it answers all sloppy requests, and"
+        " strict ones for its own keys."
     )
 
     expect = (as_the_ring_says, soon_known, stale_by_side)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        ways, said = isolate(ALONE, NODES), f"{ALONE} | {' '.join(SIDES['others'])}"
         return tuple(
             TrialPlan(
                 name=cut,
@@ -52,16 +53,7 @@ class IsolateOne(Experiment):
                 sides=SIDES,
                 clients=CLIENTS,
                 load=in_each(MODES, Registers, 45, keys=40),
-                faults=(
-                    known(
-                        Cut(
-                            ways=isolate(ALONE, NODES),
-                            kind=CutKind(cut),
-                            said=f"{ALONE} | {' '.join(SIDES['others'])}",
-                        ),
-                        7,
-                    ),
-                ),
+                faults=(known(Cut(ways=ways, kind=CutKind(cut), said=said), 7),),
             )
             for cut in cuts
         )

@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.missed import acknowledged
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.model.faults import Killed, Scheduled
 from chaos.model.findings import Figure, Findings
 from chaos.model.modes import Mode
-from chaos.model.recording import Outcome, Trial
+from chaos.model.recording import Trial
 from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.blind import Blind
 from chaos.workloads.registers import Registers
@@ -17,19 +18,14 @@ STRICT: Final = Mode(r=2, w=2, sloppy=False)
 SLOPPY: Final = Mode(r=2, w=2, sloppy=True)
 
 
-def written_afterwards(trials: Sequence[Trial]) -> Findings:
-    """How much was written through the node when it had forgotten everything."""
-    [trial] = trials
-    [node] = trial.head.faults[0].targets
-    back_s = trial.head.mark_s("healed") or 0.0
-    later = [
-        op
-        for op in trial.operations
-        if op.is_write and op.outcome is Outcome.OK and op.node == node and op.invoked_s > back_s
-    ]
+@each_trial
+def written_afterwards(trial: Trial) -> Findings:
+    """How many writes went through the node after it had lost its disk."""
+    [node], back_s = trial.head.faults[0].targets, trial.head.mark_s("healed") or 0.0
+    later = sum(op.node == node and op.invoked_s > back_s for op in acknowledged(trial.operations))
     return Findings(
-        observed=f"{len(later)} writes were acknowledged through {node} after its loss.",
-        figures=(Figure(label="writes through the node after its loss", measured=len(later)),),
+        observed=f"{later} writes were acknowledged through {node} after it lost its disk.",
+        figures=(Figure("writes through the node after it lost its disk", later),),
     )
 
 
@@ -49,13 +45,14 @@ class LostMemory(Experiment):
     )
     faults = "A node is killed, its disk is emptied, and it starts again. Clients never stop."
     must_hold = (
-        "Of what W=2 nodes acknowledged nothing is lost, before the loss or after it; siblings are"
-        " exact, replicas converge."
+        "No write that W=2 nodes acknowledged is lost, before the wipe or after it. Siblings are"
+        " exact, and replicas converge."
     )
-    predicted = "No figures: it is a matter of right or wrong."
+    predicted = "No figure is predicted; the rules decide."
     expect = (written_afterwards,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        wipe = Killed(nodes=(Random(seed).choice(NODES),), wiped=True)
         return (
             TrialPlan(
                 name="wiped",
@@ -64,11 +61,7 @@ class LostMemory(Experiment):
                     *in_each((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
                     *in_each((SLOPPY,), Blind, 40, keys=20),
                 ),
-                faults=[
-                    Scheduled(
-                        fault=Killed(nodes=(Random(seed).choice(NODES),), wiped=True), lasts_s=0.5
-                    )
-                ],
+                faults=[Scheduled(fault=wipe, lasts_s=0.5)],
                 calm_s=4,
                 after_s=5,
                 node={"anti_entropy_interval_s": 3.0},

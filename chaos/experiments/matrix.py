@@ -4,16 +4,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
-from chaos.experiments.costs import (
-    NO_FAULT,
-    REGISTERS,
-    SETS,
-    costs,
-    in_words,
-    nothing_lost,
-    only,
-    tables,
-)
+from chaos.experiments import costs
+from chaos.experiments.costs import NO_FAULT, REGISTERS, SETS, nothing_lost
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.half_split import HALVES, SIDES
 from chaos.experiments.measuring import as_the_ring_says
@@ -48,13 +40,7 @@ _OTHERS: Final = {"others": tuple(node for node in NODES if node != _DOWN)}
 
 
 class Hardship(NamedTuple):
-    """What a trial breaks.
-
-    Attributes:
-        title: as the CAP map has it.
-        sides: where clients stand; they ask the nodes of their side.
-        fault: a node that is down, or what is cut.
-    """
+    """What a trial breaks; `title` is for the CAP map, and clients ask the nodes of their side."""
 
     title: str
     sides: Mapping[str, tuple[str, ...]]
@@ -87,9 +73,9 @@ class Matrix(Experiment):
     name = "matrix"
     title = "What every choice costs under every fault"
     hypothesis = (
-        "Nobody is spared: under a partition a mode either leaves requests unanswered or lets reads"
-        " be stale and writes meet. Which, and how much of it, is chosen with R, W, strict or"
-        " sloppy, and with what becomes of conflicts."
+        "In a network split, every mode either leaves requests unanswered or allows stale reads and"
+        " conflicting writes. R, W, strict or sloppy, and the handling of conflicts decide which,"
+        " and how much."
     )
     faults = (
         "One trial each: nothing; n1 n2 | n3 n4 n5; n1 | the rest; a ring in which every node hears"
@@ -123,16 +109,18 @@ class Matrix(Experiment):
 
     def conclude(self, recording: Recording) -> Findings:
         found = [
-            cost for trial in recording.trials for cost in costs(trial, HARDSHIPS[trial.name].title)
+            cost
+            for trial in recording.trials
+            for cost in costs.costs(trial, HARDSHIPS[trial.name].title)
         ]
-        registers = [only(trial, REGISTERS) for trial in recording.trials]
+        registers = [costs.only(trial, REGISTERS) for trial in recording.trials]
         answered = as_the_ring_says(registers)
         return Findings(
-            observed=in_words(found),
+            observed=costs.in_words(found),
             rules=answered.rules,
             availability=answered.availability,
             cap=tuple(cost.dot for cost in found),
-            tables=tables(found),
+            tables=costs.tables(found),
         )
 
 

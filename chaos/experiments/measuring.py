@@ -1,9 +1,9 @@
-"""What several experiments measure in the same way, from a recording."""
+"""Measurements that several experiments share. Pure."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from chaos.checkers.support.messages import counted, listed, ruled
+from chaos.checkers.support.messages import Breach, counted, listed, ruled
 from chaos.model.arrivals import OVERFULL
 from chaos.model.findings import Availability, Findings, RuleOutcome
 from chaos.model.modes import Mode
@@ -17,13 +17,14 @@ from chaos.predictions.availability import (
     predicted_percent,
     reached,
 )
+from chaos.report.times import quantile
 from chaos.workloads.workload import PRELOAD
 
 _ALL: Final = 100.0
 _PLACES_TOLD_MAX: Final = 3
 
 TAIL_S: Final = 0.3
-"""The end of a window is left out: what begins there may be answered after it."""
+"""The end of a fault is left out: a request that begins there may be answered after it."""
 
 ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
     READ: (Action.GET,),
@@ -38,13 +39,44 @@ def percent_ok(operations: Iterable[Operation]) -> float | None:
 
 
 def quantile_ms(operations: Iterable[Operation], share: float) -> float | None:
-    """How long that share of answered requests took at most, in milliseconds."""
-    taken = sorted(op.latency_s for op in operations if op.outcome is Outcome.OK)
-    return 1000 * taken[min(len(taken) - 1, int(share * len(taken)))] if taken else None
+    """A quantile of the latency of answered requests, in milliseconds."""
+    return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
+
+
+def failures(operations: Iterable[Operation]) -> tuple[int, ...]:
+    """Indexes of the requests that did not succeed."""
+    return tuple(op.index for op in operations if op.outcome is not Outcome.OK)
+
+
+def load_end_s(trial: Trial) -> float:
+    """When the clients stopped."""
+    return trial.head.mark_s("quiet") or trial.head.duration_s
+
+
+def suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
+    """The number of samples in a window, and each case of a node that saw another as down."""
+    members = len(trial.head.nodes)
+    samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
+    return len(samples), [
+        Breach(f"{node} saw only {seen['up']:.0f} of {members} nodes as up at {one.at_s:.1f} s")
+        for one in samples
+        for node, seen in sorted(one.nodes.items())
+        if seen.get("up", members) < members
+    ]
+
+
+def all_up_s(trial: Trial, from_s: float) -> float | None:
+    """The first sample after an instant from which all nodes always saw each other as up."""
+    members, since_s = len(trial.head.nodes), None
+    for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
+        if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
+            break
+        since_s = sample.at_s
+    return since_s
 
 
 def as_the_ring_says(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Findings:
-    """While a fault is known, answered is what can be: by where keys live, and who reaches whom."""
+    """Compares the requests answered during a fault with what the keys' placement allows."""
     rows = availability(trials, tail_s=tail_s)
     return Findings(
         observed=availability_in_words(rows),
@@ -56,12 +88,12 @@ def as_the_ring_says(trials: Sequence[Trial], *, tail_s: float = TAIL_S) -> Find
 def availability(
     trials: Iterable[Trial], reaches: Reaches | None = None, *, tail_s: float = TAIL_S
 ) -> tuple[Availability, ...]:
-    """What share of requests each side's clients had answered while a fault was known.
+    """The percentage of each side's requests that were answered once a fault was detected.
 
     Args:
         trials: each has one fault, or several that begin and end together.
-        reaches: who reached whom; as the faults have it if not given.
-        tail_s: of the time before the end of the fault so much is left out.
+        reaches: who reached whom; follows from the faults if not given.
+        tail_s: how much before the end of the fault is left out.
     """
     return tuple(
         row
@@ -105,16 +137,11 @@ def _row(
     )
 
 
-ASKED: Final = "every mode was asked on every side while the fault was known"
+ASKED: Final = "every mode had requests on every side during the fault"
 
 
 def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
-    """What nobody asked then, or nobody can foretell, is held against no prediction.
-
-    Args:
-        trial: with all that was asked in it.
-        rows: what `availability` found; those of other trials are left out.
-    """
+    """Checks that each mode and side had requests during the fault, and a prediction for them."""
     own = {(row.mode, row.side, row.action): row for row in rows if row.trial == trial.name}
     asked = {
         (op.mode, op.side, action)
@@ -123,26 +150,20 @@ def asked_everywhere(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
         if op.action in actions and op.side in trial.head.sides and op.note != PRELOAD
     }
     unknown = [f"no {a} in mode {m} on side {s}" for m, s, a in sorted(asked - own.keys())]
-    unforetold = [row for row in own.values() if row.predicted is None]
-    if unforetold:
-        unknown.append(f"nothing is predicted for {counted(len(unforetold), 'share')} of requests")
+    unpredicted = [row for row in own.values() if row.predicted is None]
+    if unpredicted:
+        unknown.append(f"nothing is predicted for {counted(len(unpredicted), 'group')} of requests")
     return ruled(
         ASKED,
         trial,
-        kept=f"{counted(sum(row.requests for row in own.values()), 'request')} make up"
-        f" {counted(len(own), 'share')}, of {min((r.requests for r in own.values()), default=0)} at"
-        " least",
-        broken="",
-        breaches=[],
-        unknown=unknown or ([] if own else ["nobody asked for anything"]),
+        kept=f"each of {counted(len(own), 'group')} (mode, side, read or write) had at least"
+        f" {counted(min((row.requests for row in own.values()), default=0), 'request')}",
+        unknown=unknown or ([] if own else ["no request was sent"]),
     )
 
 
 def availability_in_words(rows: Sequence[Availability]) -> str:
-    """Who was answered always, at worst how much of what others asked, and whether it had to be.
-
-    Sides, reads and writes are not averaged: a quorum that one side never meets is not half met.
-    """
+    """The modes that were always answered, the worst of the others, and the prediction's error."""
     if not rows:
         return "No request was sent while a fault was known."
     places = dict.fromkeys((row.trial, row.side) for row in rows)
@@ -155,19 +176,19 @@ def availability_in_words(rows: Sequence[Availability]) -> str:
             )
             for place in places
         ]
-    said[0] = f"Once the nodes knew of the fault: {said[0][0].lower()}{said[0][1:]}"
+    said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
     before = [row for row in rows if row.measured_before is not None]
     if before:
         asked = sum(row.requests for row in before)
         share = sum(row.requests * (row.measured_before or 0.0) for row in before) / asked
-        said.append(f"Before they knew, {share:.0f} % of all requests were answered.")
+        said.append(f"Until then, {share:.0f} % of all requests were answered.")
     apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
     if apart:
         most = max(apart)
         said.append(
-            "All shares are as predicted."
+            "That is exactly as predicted."
             if round(most, 1) == 0
-            else f"Shares are at most {most:.1f} points from the predictions."
+            else f"The predictions are off by at most {most:.1f} points."
         )
     return " ".join(said)
 

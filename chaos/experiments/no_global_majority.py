@@ -1,16 +1,16 @@
-"""E3: nobody sees all, and no two see the same: a ring of majorities, and a bridge."""
+"""E3: every node reaches another part of the cluster: a ring of majorities, and a bridge."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from chaos.checkers.coverage import HINT, SIBLINGS, UNMET
-from chaos.checkers.support.messages import Breach, ruled
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.support.messages import stated
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.half_split import MODES
 from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import by_coordinator, changes_a_minute, soon_known
 from chaos.model.faults import Cut, known
-from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.findings import Figure, Findings
 from chaos.model.links import CutKind, bridge, majorities_ring, preferred
 from chaos.model.recording import Trial
 from chaos.predictions.availability import WRITE
@@ -37,39 +37,26 @@ CLIENTS: Final = {
 }
 
 CHANGES_A_MINUTE_MAX: Final = 12.0
-"""Per node. Opinions that flap change at every heartbeat or dial; now and then a busy machine makes
-a node stand still, and one wrong suspicion is two changes."""
+"""Per node. A flapping detector changes at every heartbeat. A busy machine causes a false suspicion
+now and then, which is two changes."""
 
-STEADY: Final = "opinions are steady while the cut is"
-
-
-def steady(trials: Sequence[Trial]) -> Findings:
-    """Who sees others than its neighbour sees does not come to doubt what it sees."""
-    found = [(trial, changes_a_minute(trial)) for trial in trials]
-    return Findings(
-        rules=tuple(_is_steady(trial, changes) for trial, changes in found),
-        figures=tuple(
-            Figure(
-                label="changes of opinion, per node and minute, while the cut was known",
-                measured=changes,
-                predicted=0.0,
-                trial=trial.name,
-            )
-            for trial, changes in found
-        ),
-    )
+STEADY: Final = "failure detection is steady while the split is"
 
 
-def _is_steady(trial: Trial, changes: float | None) -> RuleOutcome:
-    said = f"a node changed its opinion of another {changes or 0:.1f} times a minute"
-    return ruled(
+@each_trial
+def steady(trial: Trial) -> Findings:
+    """A node does not change its mind because its neighbours reach other nodes."""
+    changes = changes_a_minute(trial)
+    rule = stated(
         STEADY,
         trial,
-        kept=f"{said}, on average, while the cut was known",
-        broken=f"cut with more than {CHANGES_A_MINUTE_MAX:g} changes",
-        breaches=[Breach(said)] if (changes or 0.0) > CHANGES_A_MINUTE_MAX else [],
-        unknown=["the nodes were not seen to know of the cut"] if changes is None else [],
+        f"a node marked another up or down {changes or 0:.1f} times a minute, on average; the limit"
+        f" is {CHANGES_A_MINUTE_MAX:g}",
+        holds=(changes or 0.0) <= CHANGES_A_MINUTE_MAX,
+        unknown="the nodes were not seen to detect the split" if changes is None else "",
     )
+    figure = Figure("changes between up and down, per node and minute", changes, predicted=0.0)
+    return Findings(rules=(rule,), figures=(figure,))
 
 
 def by_who_was_asked(trials: Sequence[Trial]) -> Findings:
@@ -92,14 +79,14 @@ class NoGlobalMajority(Experiment):
         f" two the same; and two sides that do not hear each other, with {MIDDLE} hearing both."
     )
     must_hold = (
-        "Opinions are steady; nothing acknowledged is lost, siblings are exact, strict quorums that"
-        " overlap are never stale, replicas converge without a read."
+        "Failure detection is steady, no acknowledged write is lost, siblings are exact, strict"
+        " reads with R + W > N are never stale, and replicas converge."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
-        "Sloppy quorums are answered wherever a node reaches as many as they need. Strict ones as"
-        " the ring has it, for each node by itself: a read needs R primaries that the asked node"
-        " reaches, a write needs one primary that it reaches and that itself reaches W of them."
+        "A sloppy request is answered wherever a node reaches R or W nodes. A strict read needs R"
+        " primaries that the asked node reaches. A strict write needs a primary that the asked node"
+        " reaches and that itself reaches W primaries."
     )
 
     expect = (as_the_ring_says, soon_known, steady, by_who_was_asked)

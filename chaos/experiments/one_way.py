@@ -1,5 +1,6 @@
 """E4: what one node sends is lost, and what is sent to it arrives."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ from chaos.model.links import CutKind, one_way, replies_only, requests_only
 from chaos.model.modes import Mode
 from chaos.model.recording import Operation, Outcome, Trial
 from chaos.model.windows import broken
+from chaos.report.words import percent
 from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
 
@@ -39,25 +41,16 @@ ONCE: Final = "no write took effect twice"
 
 
 class Fate(NamedTuple):
-    """What became of some writes.
+    """How many writes there were, how many were refused, and how many had an unknown outcome.
 
-    Attributes:
-        writes: how many there were.
-        refused: of which it is certain that they took no effect.
-        unknown: of which their clients know nothing.
-        done: how many of the unknown took place: somebody was shown them, or they are there in the
-            end. None of them can be gone unseen, for who replaces a write was shown it.
+    An unknown write was `done` if a read showed it or a replica holds it. None can vanish unseen,
+    because a client must have read a write to replace it.
     """
 
     writes: int
     refused: int
     unknown: int
     done: int
-
-    @property
-    def done_percent(self) -> float | None:
-        """Of the unknown; None if there are none."""
-        return 100 * self.done / self.unknown if self.unknown else None
 
 
 def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
@@ -75,83 +68,62 @@ def fate(trial: Trial, writes: Iterable[Operation]) -> Fate:
 
 
 def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
-    """The writes that were sent while the ways were cut."""
+    """The writes that were sent during the fault."""
     window = broken(trial)
     operations = window.of(trial) if window else ()
     return [op for op in operations if op.is_write and op.node in asked]
 
 
 def unknown_are_done(trials: Sequence[Trial]) -> Findings:
-    """Where only replies are lost, every write of which nobody heard took place."""
+    """If only replies are lost, every write with an unknown outcome was stored."""
     fates = {trial.name: fate(trial, _writes(trial)) for trial in trials}
     silent = fates[REPLIES]
     return Findings(
         observed=f"Where only replies were lost, {silent.unknown} of"
-        f" {counted(silent.writes, 'write')} were left unknown, and {silent.done} of these had been"
-        " done.",
+        f" {counted(silent.writes, 'write')} had an unknown outcome, and {silent.done} of these"
+        " were stored.",
         figures=tuple(figure for name, of in fates.items() for figure in _figures(name, of)),
         tables=(_table(trials),),
     )
 
 
 def _figures(name: str, of: Fate) -> tuple[Figure, ...]:
+    predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
+    unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
     return (
-        Figure(
-            label="writes of unknown outcome, of those sent while the ways were cut",
-            measured=100 * of.unknown / of.writes if of.writes else None,
-            unit="%",
-            trial=name,
-        ),
-        Figure(
-            label="of these, done all the same",
-            measured=of.done_percent,
-            predicted=100.0 if name == REPLIES else None,
-            tolerance=2.0 if name == REPLIES else None,
-            unit="%",
-            trial=name,
-        ),
+        Figure("writes with an unknown outcome during the fault", unknown, "%", trial=name),
+        Figure("of these, stored anyway", done, "%", predicted, tolerance, name),
     )
 
 
 def _table(trials: Sequence[Trial]) -> Table:
-    found = [
-        (trial.name, side, fate(trial, _writes(trial, asked=nodes)))
-        for trial in trials
-        for side, nodes in SIDES.items()
-    ]
-    return Table(
-        title="What became of the writes",
-        said="Those sent while the ways were cut. Unknown are those whose acknowledgement did not"
-        " come in time: done are those of them that somebody was shown later, or that are there in"
-        " the end. A client that takes unknown for failed, and writes again, writes twice.",
-        columns=("", "asked", "writes", "refused for certain", "unknown", "of these, done"),
-        rows=tuple(
-            (name, side, str(of.writes), str(of.refused), str(of.unknown), str(of.done))
-            for name, side, of in found
+    return Table.of(
+        "What became of the writes",
+        "Those sent during the fault. Unknown: no acknowledgement came in time. Done: a read showed"
+        " the write later, or a replica holds it. A client that takes unknown for failed and"
+        " retries may write twice.",
+        (
+            {"trial": trial.name, "asked": side} | fate(trial, _writes(trial, asked=on))._asdict()
+            for trial in trials
+            for side, on in SIDES.items()
         ),
     )
 
 
 def done_once(trial: Trial) -> RuleOutcome:
-    """A write that was taken twice would stand beside itself, as two siblings of one text."""
-    doubled = [
-        (state, text)
-        for state in trial.final
-        for text in sorted({value.text for value in state.values if not value.deleted})
-        if sum(value.text == text for value in state.values) > 1
-    ]
-    writers = {op.written: op.index for op in trial.operations if op.written is not None}
+    """A write that was applied twice would be two siblings with the same value."""
     held = sum(len(state.values) for state in trial.final)
+    writers = {op.written: (op.index,) for op in trial.operations}
     return ruled(
         ONCE,
         trial,
         is_safety=True,
-        kept=f"each of the {counted(held, 'value')} that replicas held in the end is there once",
-        broken="values stand beside themselves",
+        kept=f"no replica held any of {counted(held, 'value')} twice in the end",
         breaches=[
-            Breach(f"{text} is twice in {state.bucket}/{state.key} on {state.node}", where)
-            for state, text in doubled
-            for where in [(writers[text],) if text in writers else ()]
+            Breach(f"{text} is twice on {state.node}", writers.get(text, ()), node=state.node)
+            for state in trial.final
+            for text, count in Counter(v.text for v in state.values if not v.deleted).items()
+            if count > 1
         ],
         unknown=[] if trial.final else ["what the nodes held in the end was not dumped"],
     )
@@ -164,23 +136,23 @@ class OneWay(Experiment):
     name = "one-way"
     title = "One node is heard by nobody, and hears all"
     hypothesis = (
-        "A link that is dead in one direction is as good as no link, and the nodes find that out:"
-        " they ask each other for answers, not for signs of life. Writes of which only the"
-        " acknowledgement is lost were done, so their clients are told that nobody knows."
+        "A link that is dead in one direction is as good as no link, and nodes detect that, because"
+        " heartbeats need a reply. A write whose acknowledgement is lost was stored, so its client"
+        " is told that the outcome is unknown."
     )
     faults = (
-        f"What {MUTE} sends is dropped and what is sent to it arrives, three times: all of it; only"
-        " its replies to others; only its requests of them."
+        f"What {MUTE} sends is dropped, and what is sent to it arrives. Three trials drop all that"
+        " it sends, only its replies, and only its requests."
     )
     must_hold = (
-        "No write takes effect twice, whatever became of its acknowledgement; nothing acknowledged"
-        " is lost, what failed for certain is nowhere, siblings are exact, replicas converge."
+        "No write takes effect twice, no acknowledged write is lost, no refused one is seen,"
+        " siblings are exact, and replicas converge."
     )
     predicted = (
-        "A node reaches another only if its requests and the replies to them get through. Where"
-        " only replies are lost every write of unknown outcome took place. Where only requests are"
-        f" lost {MUTE} looks well to the others; what they leave to it and it cannot do, another"
-        " primary of the key does."
+        "A node reaches another only if both its requests and their replies get through. If only"
+        " replies are lost, every write with an unknown outcome was stored. If only requests are"
+        f" lost, {MUTE} looks healthy to the others, and another primary takes the writes that it"
+        " cannot coordinate."
     )
     safety = (done_once,)
     expect = (as_the_ring_says, soon_known, unknown_are_done)

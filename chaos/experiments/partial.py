@@ -4,26 +4,22 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.checkers.support.counters import MENDED, rise
+from chaos.checkers.missed import acknowledged
+from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
 from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.support.objects import placements
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.measuring import (
-    asked_everywhere,
-    availability,
-    availability_in_words,
+    as_the_ring_says,
 )
-from chaos.experiments.partitions import (
-    known,
-    stale_figures,
-    stale_table,
-)
+from chaos.experiments.partitions import known, stale_figures, stale_table
 from chaos.host.waiting import until
 from chaos.model.findings import Figure, Findings, RuleOutcome
 from chaos.model.links import CutKind, between, preferred
 from chaos.model.modes import Mode
-from chaos.model.recording import Operation, Outcome, Recording, Trial
-from chaos.model.windows import noticed
-from chaos.trial.plan import NODES, TrialPlan, crew
+from chaos.model.recording import Trial
+from chaos.model.windows import Window, noticed
+from chaos.trial.plan import NODES, TrialPlan
 from chaos.trial.stage import Stage, Traffic
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
@@ -40,12 +36,54 @@ MODES = (
 
 CUT_S = 6.0
 RELAYED_S_MAX: Final = 20.0
-"""Anti-entropy, once a second here, has to get there in two steps; more is no answer to a cut."""
+"""Anti-entropy runs once a second here, and needs two steps."""
 
 RELAYED: Final = "replicas converge through others while the cut lasts"
 
-HINTS: Final = ("hints_delivered_total",)
 EQUAL: Final = "equal while the cut lasted, after, s: "
+
+
+@each_trial
+def through_others(trial: Trial) -> Findings:
+    """How soon replicas were equal with the link still cut, and what repaired them."""
+    window = noticed(trial) or Window(0, 0)
+    hinted, mended = (rise(trial, names, *window) for names in (HINTS_DELIVERED, MENDED))
+    equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
+    took = [s for s in equal.values() if s is not None]
+    when = f"{max(took):.1f} s after the last request" if len(took) == len(MODES) else "not in time"
+    samples = [one for one in trial.samples if window.from_s <= one.at_s < window.until_s]
+    divergent = max((one.divergent or 0 for one in samples), default=None)
+    return Findings(
+        observed=f"With the link still cut, all replicas were equal {when}. Other nodes had"
+        f" delivered {hinted:.0f} hints, and anti-entropy had repaired {mended:.0f} keys.",
+        rules=(relayed(trial),),
+        figures=(
+            *(Figure(f"equal after the last request, {mode}", s, "s") for mode, s in equal.items()),
+            Figure("hints delivered while the link was cut", hinted),
+            Figure("keys that anti-entropy repaired meanwhile", mended),
+            Figure("watched keys that differed at one moment, at most", divergent),
+            *stale_figures(trial),
+        ),
+        tables=(stale_table([trial]),),
+    )
+
+
+def relayed(trial: Trial) -> RuleOutcome:
+    """Replicas became equal with the link still cut, and there were writes to relay."""
+    shared = {key for key, one in placements(trial).items() if PAIR.issubset(one.primaries)}
+    writes = acknowledged((known(trial) or Window(0, 0)).of(trial))
+    count = sum(write.node in PAIR and write.place in shared for write in writes)
+    return ruled(
+        RELAYED,
+        trial,
+        kept=f"both got {counted(count, 'write')} that one of them took and could not send on",
+        breaches=[
+            Breach(f"replicas in mode {mode.name} differed for {RELAYED_S_MAX:g} s")
+            for mode in trial.head.modes
+            if f"{EQUAL}{mode.name}" not in trial.head.figures
+        ],
+        unknown=[] if count else [f"nothing was written that {ONE} and {OTHER} both must hold"],
+    )
 
 
 class Partial(Experiment):
@@ -55,24 +93,23 @@ class Partial(Experiment):
     name = "partial"
     title = "Two nodes do not hear each other, all others hear both"
     hypothesis = (
-        "Two replicas that cannot speak to each other are kept alike by those who can speak to"
-        " both: stand-ins hand over their hints, and anti-entropy carries what a third has. Nobody"
-        " has to wait for the cut to end."
+        "Two replicas that cannot reach each other are kept equal by nodes that reach both:"
+        " stand-ins deliver their hints, and anti-entropy goes through the third primary."
     )
     faults = (
         f"All links between {ONE} and {OTHER} are cut. Clients write for {CUT_S:g} s more, then"
         " they stop, while the cut lasts on."
     )
     must_hold = (
-        f"Within {RELAYED_S_MAX:g} s after the last request all replicas are equal, {ONE} and"
-        f" {OTHER} among them, though the two still do not hear each other. Nothing acknowledged is"
-        " lost, siblings are exact, strict quorums that overlap are never stale."
+        f"Within {RELAYED_S_MAX:g} s after the last request all replicas are equal, though the link"
+        " is still cut. No acknowledged write is lost, siblings are exact, and strict reads with R"
+        " + W > N are never stale."
     )
     predicted = (
-        "From the ring: every key has two primaries that hear each other, whoever is asked, so"
-        " everything is answered. Sloppy quorums may show a stale value until the hint is there,"
-        " strict ones of R=W=2 never do."
+        "Every node reaches two primaries of each key, so every request is answered. Sloppy reads"
+        " may be stale until a hint is delivered; strict reads with R=W=2 never are."
     )
+    expect = (as_the_ring_says, through_others)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -80,7 +117,6 @@ class Partial(Experiment):
                 name="partial",
                 title=f"{ONE} and {OTHER} do not hear each other",
                 modes=MODES,
-                clients=crew(SIDES),
                 sides=SIDES,
                 cut=preferred(cuts),
                 expected_s=CUT_S + 16,
@@ -97,43 +133,12 @@ class Partial(Experiment):
                 await cut.enter_async_context(broken)
                 await stage.noticed()
                 await stage.last(CUT_S, said)
-            stage.say(f"nobody asks, {said} still: waiting until their replicas are equal")
+            stage.say("no load, and the link is still cut: waiting until replicas are equal")
             await _relayed(stage, registers)
-
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        rows = availability(recording.trials)
-        window = noticed(trial)
-        hinted, mended = (
-            rise(trial, names, *window) if window else 0.0 for names in (HINTS, MENDED)
-        )
-        equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
-        took = [s for s in equal.values() if s is not None]
-        all_equal = (
-            f"{max(took):.1f} s after the last" if len(took) == len(MODES) else "not in time"
-        )
-        return Findings(
-            observed=f"{availability_in_words(rows)} All replicas were equal {all_equal} request,"
-            f" with the cut still there: others had delivered {hinted:.0f} hints and anti-entropy"
-            f" had brought {mended:.0f} keys.",
-            rules=(asked_everywhere(trial, rows), relayed(trial)),
-            figures=(
-                *(
-                    Figure(label=f"equal after the last request, {mode}", measured=s, unit="s")
-                    for mode, s in equal.items()
-                ),
-                Figure(label="hints delivered while the cut was known", measured=hinted),
-                Figure(label="keys that anti-entropy brought meanwhile", measured=mended),
-                _most_divergent(trial),
-                *stale_figures(trial),
-            ),
-            availability=rows,
-            tables=(stale_table([trial]),),
-        )
 
 
 async def _relayed(stage: Stage, workloads: Sequence[Workload]) -> None:
-    """Take down for each mode when all primaries of all its objects held the same."""
+    """Record for each mode when the primaries of all its keys were equal."""
     begun_s = stage.clock_s()
     left = list(workloads)
 
@@ -146,50 +151,3 @@ async def _relayed(stage: Stage, workloads: Sequence[Workload]) -> None:
         return not left
 
     await until(none_left, within_s=RELAYED_S_MAX)
-
-
-def relayed(trial: Trial) -> RuleOutcome:
-    """Whether replicas became equal with the cut still there, and had anything to be told."""
-    late = [
-        mode.name for mode in trial.head.modes if f"{EQUAL}{mode.name}" not in trial.head.figures
-    ]
-    told = _to_be_relayed(trial)
-    return ruled(
-        RELAYED,
-        trial,
-        kept=f"both learnt of {counted(len(told), 'write')} that one of them had taken and could"
-        " not tell the other",
-        broken="modes whose replicas waited for the cut to end",
-        breaches=[
-            Breach(f"objects in mode {mode} differed for {RELAYED_S_MAX:g} s") for mode in late
-        ],
-        unknown=[] if told else [f"nothing was written that {ONE} and {OTHER} both must hold"],
-    )
-
-
-def _to_be_relayed(trial: Trial) -> list[Operation]:
-    """Acknowledged writes that reached one of the two while both are primaries of the object."""
-    shared = {(p.bucket, p.key) for p in trial.head.placements if PAIR.issubset(p.primaries)}
-    window = known(trial)
-    return [
-        operation
-        for operation in (window.of(trial) if window else ())
-        if operation.is_write
-        and operation.outcome is Outcome.OK
-        and operation.node in PAIR
-        and operation.place in shared
-    ]
-
-
-def _most_divergent(trial: Trial) -> Figure:
-    window = noticed(trial)
-    seen = [
-        sample.divergent
-        for sample in trial.samples
-        if window and window.from_s <= sample.at_s < window.until_s and sample.divergent is not None
-    ]
-    watched = max((sample.watched for sample in trial.samples), default=0)
-    return Figure(
-        label=f"watched objects that differed at one moment, at most, of {watched}",
-        measured=max(seen, default=None),
-    )

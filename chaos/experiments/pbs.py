@@ -1,7 +1,7 @@
 """E18: how stale a read may be can be computed from the delays of the network."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 from math import sqrt
 from typing import Final, NamedTuple
@@ -9,16 +9,11 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from chaos.checkers.staleness import ReadCheck, read_checks
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.checkers.support.objects import placements
 from chaos.experiments.delays import Delays
 from chaos.experiments.experiment import Experiment
-from chaos.model.findings import (
-    Findings,
-    RuleOutcome,
-    StalenessCurve,
-    StalenessPoint,
-    Table,
-    Verdict,
-)
+from chaos.model.findings import Findings, RuleOutcome, StalenessCurve, StalenessPoint, Table
 from chaos.model.links import Link, Stream, Toxic, latency
 from chaos.model.modes import Mode
 from chaos.model.recording import Operation, Recording, Trial
@@ -39,7 +34,7 @@ RATES_HZ: Final = {
     Mode(r=2, w=1, sloppy=False): 11.0,
     Mode(r=2, w=2, sloppy=False): 3.0,
 }
-"""Writes a second, each looked at six times; where R + W is above N there is less to see."""
+"""Writes a second, each read six times. With R + W > N no read is stale, so fewer will do."""
 
 TRACED: Final = Mode(r=3, w=3, sloppy=False)
 TRACED_HZ: Final = 16.0
@@ -52,24 +47,20 @@ JITTER_MS: Final = 5
 
 APART_MAX: Final = 2.0
 ERROR_MAX: Final = 0.8
-"""Points."""
+"""In percentage points."""
 
 OUTSIDE_MS_MAX: Final = 8.0
-"""Between client and coordinator, there and back. Half of it is known to belong to either way only
-roughly, and the curves rise by half a point each millisecond: a busier machine blurs them."""
+"""The round trip between client and coordinator. The model assumes half for each way, and the
+curves rise by half a point each millisecond, so a busier machine blurs them."""
 
 TRIALS: Final = 2_000
-"""For each way of a write and a read; a point has hundreds of these."""
+"""Simulated runs for each pair of a write path and a read path."""
 
-PREDICTED: Final = "reads are as stale as the delays make them"
+PREDICTED: Final = "staleness is what the delays predict"
 
 
 class Point(NamedTuple):
-    """Reads in one mode, at one time after the acknowledgement.
-
-    Attributes:
-        error: standard error of what is measured, in percent, if the prediction is right.
-    """
+    """The reads of one mode at one time after the write; `error` is their standard error."""
 
     mode: Mode
     shown: StalenessPoint
@@ -87,9 +78,9 @@ class Pbs(Experiment):
     name = "pbs"
     title = "Staleness is predictable"
     hypothesis = (
-        "Where R + W is not above N a read may miss the last write, but by no whim: how often, so"
-        " and so long after the acknowledgement, follows from the delays between the nodes"
-        " (Probabilistically Bounded Staleness, VLDB 2012)."
+        "With R + W not above N, a read may miss the last write. How often it does, at each time"
+        " after the acknowledgement, follows from the delays between the nodes (Probabilistically"
+        " Bounded Staleness, VLDB 2012)."
     )
     faults = (
         "Nothing is cut. On each of the 20 links between nodes requests take a time of their own,"
@@ -129,10 +120,10 @@ class Pbs(Experiment):
         looks = [Looks(mode, readers=READERS, keys=KEYS) for mode in RATES_HZ]
         traced = Traced(TRACED)
         await stage.prepare(*looks, traced)
-        placements = {(p.bucket, p.key): p for p in stage.placements.values()}
-        traced.locate(placements)
+        placed = {(p.bucket, p.key): p for p in stage.placements.values()}
+        traced.locate(placed)
         for each in looks:
-            each.locate(placements)
+            each.locate(placed)
         links = sorted(stage.lab.mesh.node_links)
         stage.rng.shuffle(links)
         trace = Traffic(workload=traced, rate_hz=TRACED_HZ, clients=(TRACER,))
@@ -176,9 +167,6 @@ def _delays(links: Sequence[Link]) -> dict[Link, list[Toxic]]:
     }
 
 
-# ---- measured and predicted
-
-
 def _points(trial: Trial, delayed: Iterable[Operation], delays: Delays) -> list[Point]:
     looks = {op.index: op for op in delayed if op.note.startswith("lag_ms")}
     by_point: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
@@ -210,10 +198,10 @@ def _point(mode: Mode, lag_s: float, seen: Sequence[ReadCheck], chances: Sequenc
 
 
 class _Expected:
-    """What the model says of each read: by who wrote, who read, and where the key lives."""
+    """The model's prediction for each read, by its node, the write's node and the primaries."""
 
     def __init__(self, trial: Trial, delays: Delays) -> None:
-        self._primaries = {(p.bucket, p.key): p.primaries for p in trial.head.placements}
+        self._placements = placements(trial)
         self._nodes = {op.index: op.node for op in trial.operations if op.is_write}
         self._delays = delays
         self._rng = np.random.default_rng(0)
@@ -222,7 +210,7 @@ class _Expected:
     def chance(self, look: Operation, read_check: ReadCheck, mode: Mode) -> float:
         assert read_check.newest is not None
         written_at = self._nodes[read_check.newest]
-        primaries = self._primaries[look.place]
+        primaries = self._placements[look.place].primaries
         curve = self._visibility(written_at, look.node, primaries, mode)
         return curve.chance(read_check.since_newest_s)
 
@@ -237,34 +225,27 @@ class _Expected:
         )
 
 
-# ---- what is said
-
-
 def _as_predicted(trial: Trial, points: Sequence[Point], delays: Delays) -> RuleOutcome:
-    off = [p for p in points if p.apart > APART_MAX]
-    verdict = Verdict.PASS
-    if doubts := _doubts(trial, points, delays):
-        verdict = Verdict.INVALID
-        said = "; ".join(doubts)
-    elif off:
-        verdict = Verdict.FAIL
-        said = "; ".join(
-            f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
-            f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
-            for p in off
-        )
-    else:
-        said = (
-            f"{len(points)} points are at most {max(p.apart for p in points):.1f} points from"
-            f" their predictions, with a standard error of {max(p.error for p in points):.1f} at"
-            " the most"
-        )
-    return RuleOutcome(rule=PREDICTED, verdict=verdict, said=said, trial=trial.name)
+    return ruled(
+        PREDICTED,
+        trial,
+        kept=f"{len(points)} figures are at most {max((p.apart for p in points), default=0):.1f}"
+        f" points from their predictions; the limit is {APART_MAX:g}",
+        breaches=[
+            Breach(
+                f"{p.mode.name}, {p.shown.after_ms:g} ms after: {p.shown.measured:.1f} % of"
+                f" {p.shown.reads} reads saw the write, predicted {p.shown.predicted:.1f} %"
+            )
+            for p in points
+            if p.apart > APART_MAX
+        ],
+        unknown=_doubts(trial, points, delays),
+    )
 
 
 def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
-    """Why measured and predicted cannot be held against each other, if they cannot."""
-    found = [] if points else ["nobody looked"]
+    """Why measurement and prediction cannot be compared, if they cannot."""
+    found = [] if points else ["nothing was read"]
     looked_at = [mode for mode in trial.head.modes if mode in RATES_HZ]
     if unseen := len(looked_at) * len(READERS) - len(points):
         found.append(f"at {unseen} points there was no read")
@@ -282,13 +263,10 @@ def _doubts(trial: Trial, points: Sequence[Point], delays: Delays) -> list[str]:
 
 
 def _in_words(points: Sequence[Point]) -> str:
-    by_mode: Mapping[Mode, list[Point]] = {
-        mode: [p for p in points if p.mode == mode] for mode in RATES_HZ
-    }
     spans = [
         f"R={mode.r}, W={mode.w} {_from_to(own[0].shown.measured, own[-1].shown.measured)}"
-        for mode, own in by_mode.items()
-        if own
+        for mode in RATES_HZ
+        if (own := [p for p in points if p.mode == mode])
     ]
     if not spans:
         return "No read came at its time."

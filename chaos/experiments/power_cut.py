@@ -3,12 +3,13 @@
 from collections.abc import Sequence
 from typing import Final
 
+from chaos.checkers.missed import acknowledged
 from chaos.checkers.support.messages import counted
-from chaos.experiments.experiment import Experiment
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.model.faults import Killed, Scheduled
 from chaos.model.findings import Figure, Findings
 from chaos.model.modes import Mode
-from chaos.model.recording import Outcome, Trial
+from chaos.model.recording import Trial
 from chaos.trial.breaking import LOST_FILES
 from chaos.trial.plan import NODES, TrialPlan, in_each
 from chaos.workloads.registers import Registers
@@ -16,20 +17,15 @@ from chaos.workloads.registers import Registers
 MODES: Final = (Mode(r=2, w=2, sloppy=False), Mode(r=1, w=1, sloppy=True))
 
 
-def what_was_at_stake(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def what_was_at_stake(trial: Trial) -> Findings:
     """What had been acknowledged when the power failed, and what the disks lost."""
-    [trial] = trials
-    cut_s = trial.head.faults[0].began.from_s
-    acked = [
-        op
-        for op in trial.operations
-        if op.is_write and op.outcome is Outcome.OK and op.returned_s < cut_s
-    ]
-    lost = trial.head.figures.get(LOST_FILES, 0.0)
+    cut_s, lost = trial.head.faults[0].began.from_s, trial.head.figures.get(LOST_FILES, 0.0)
+    acked = sum(write.returned_s < cut_s for write in acknowledged(trial.operations))
     return Findings(
-        observed=f"{counted(len(acked), 'write')} had been acknowledged when the power failed."
-        f" {lost:.0f} files lost something that was not synced.",
-        figures=(Figure(label=LOST_FILES, measured=lost),),
+        observed=f"{counted(acked, 'write')} had been acknowledged when the power failed."
+        f" {lost:.0f} files lost data that was not synced.",
+        figures=(Figure(LOST_FILES, lost),),
     )
 
 
@@ -48,7 +44,7 @@ class PowerCut(Experiment):
         " from their files, and they start again."
     )
     must_hold = "No acknowledged write is lost, W=1 included, and every node opens its store."
-    predicted = "No figures: it is a matter of right or wrong."
+    predicted = "No figure is predicted; the rules decide."
     expect = (what_was_at_stake,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

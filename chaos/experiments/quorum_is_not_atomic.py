@@ -1,17 +1,20 @@
-"""E19: reading and writing at a majority is not the same as having one register."""
+"""E19: reading and writing at a majority is not linearizable."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from chaos.checkers.linearizability import NotLinearizable, Result, Unknown, check_each
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.support.messages import counted
-from chaos.experiments.experiment import Experiment
-from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table, Verdict
+from chaos.checkers.support.messages import counted, stated
+from chaos.checkers.support.objects import placements
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
 from chaos.model.links import Stream, latency
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Operation, Recording, Trial
+from chaos.model.recording import Operation, Trial
 from chaos.model.windows import broken
 from chaos.trial.plan import NODES, ClientPlan, TrialPlan
 from chaos.trial.stage import Stage, Traffic
@@ -24,7 +27,7 @@ ONE = Mode(r=1, w=1, sloppy=False, conflicts=Conflicts.LWW)
 ALL = Mode(r=3, w=1, sloppy=False, conflicts=Conflicts.LWW)
 
 FAR: Final = "n1"
-"""Who writes; what it sends to the others takes its time."""
+"""Takes all writes; its requests to other nodes are slow."""
 
 KEYS: Final = 50
 """For each mode; three in five have a primary on a given node of five."""
@@ -39,17 +42,12 @@ FAR_MS: Final = (180, 20)
 
 DELAYED: Final = f"requests take 0 to 40 ms, those of {FAR} 160 to 200 ms"
 
-DECIDED: Final = "of each key it is decided whether there is an order"
-FOUND: Final = "a counterexample was found"
+DECIDED: Final = "linearizability was decided for each key"
+FOUND: Final = "a history that is not linearizable was found"
 
 
 class Tried(NamedTuple):
-    """The keys of one mode that were raced for while requests were delayed.
-
-    Attributes:
-        results: by bucket and key.
-        stale: indexes of the reads that missed what was acknowledged before them.
-    """
+    """The keys of one mode that were raced for; `stale` has the indexes of stale reads."""
 
     mode: Mode
     operations: tuple[Operation, ...]
@@ -58,7 +56,6 @@ class Tried(NamedTuple):
 
     @property
     def reads(self) -> int:
-        """How many there were."""
         return sum(not operation.is_write for operation in self.operations)
 
     @property
@@ -68,7 +65,7 @@ class Tried(NamedTuple):
         return sorted(found, key=lambda one: self._unclear(one[1]))
 
     def _unclear(self, proof: NotLinearizable) -> tuple[int, bool, float]:
-        """Clearest is what takes few operations, two readers, and a long time between them."""
+        """A clear proof has few operations, two readers, and a long time between them."""
         used = [op for op in self.operations if op.index in proof.operations and not op.is_write]
         readers = {op.client for op in used}
         apart_s = used[-1].invoked_s - used[0].returned_s if used else 0.0
@@ -80,32 +77,60 @@ class Tried(NamedTuple):
         return 100 * len(self.broken) / len(self.results) if self.results else None
 
 
+@each_trial
+def no_register(trial: Trial) -> Findings:
+    """For each mode, the stale reads and the keys that are not linearizable."""
+    tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
+    results = [result for each in tried.values() for result in each.results.values()]
+    unknown = sum(isinstance(result, Unknown) for result in results)
+    decided = f"the search ended for {len(results) - unknown} of {counted(len(results), 'key')}"
+    return Findings(
+        observed=" ".join(
+            f"With R={mode.r}, W={mode.w}, {len(of.stale)} of {counted(of.reads, 'read')} were"
+            f" stale, and {len(of.broken)} of {counted(len(of.results), 'key')} not linearizable."
+            for mode, of in tried.items()
+        ),
+        rules=(
+            _found(trial, tried[QUORUM]),
+            stated(DECIDED, trial, decided, unknown=decided if unknown else ""),
+        ),
+        figures=tuple(
+            Figure(f"keys that are not linearizable, {mode.name}", of.share, "%", none, none)
+            for mode, of in tried.items()
+            for none in [0.0 if mode == ALL else None]
+        ),
+        lanes=tuple(
+            _drawn(trial, of, *of.broken[0]) for of in (tried[QUORUM], tried[ONE]) if of.broken
+        ),
+        tables=(_table(tried.values()),),
+    )
+
+
 class QuorumIsNotAtomic(Experiment):
-    """Two of three are no single register."""
+    """Quorums of two out of three are not linearizable."""
 
     id = "E19"
     name = "quorum-is-not-atomic"
-    title = "Two of three are no single register"
+    title = "Quorums of two out of three are not linearizable"
     hypothesis = (
-        "With R=W=2 of N=3 a read always shows what was acknowledged before it. And yet the store"
-        " is not linearizable: while a write is under way, one reader may see the new value and"
-        " another, who asks after that, the old one."
+        "With strict R=W=2 of N=3, a read shows every write acknowledged before it. Yet the store"
+        " is not linearizable: while a write is under way, one reader may see the new value and a"
+        " later reader the old one."
     )
     faults = (
-        "Nothing is cut. Requests from node to node take 0 to 40 ms, those that n1 sends 160 to"
-        " 200 ms. Writes go through n1, so for a while n1 alone has them. Read repair is off: what"
-        " somebody has seen it brings to the others soon, though not before he is answered."
+        "Nothing is cut. Requests between nodes take 0 to 40 ms, those of n1 160 to 200 ms. Writes"
+        " go through n1, so for a while only n1 has them. Read repair is off."
     )
     must_hold = (
-        "Where R + W is above N, no read misses what was acknowledged before it began; replicas"
-        " converge without a read."
+        "With strict quorums and R + W > N, no read misses a write that was acknowledged before it"
+        " began. Replicas converge."
     )
     predicted = (
-        "R=2, W=2: many keys have a history that no order explains, and no read misses what was"
-        " acknowledged. R=1, W=1: nearly all have, and many reads do. R=3, W=1: none, since whoever"
-        " asks all primaries asks the one that had it first; but a single dead node would stop all"
-        " such reads."
+        "R=2, W=2: many keys are not linearizable, but no read is stale. R=1, W=1: nearly all keys"
+        " are not, and many reads are stale. R=3, W=1: all keys are linearizable here, because"
+        " every read asks n1; but one dead node would stop all such reads."
     )
+    expect = (no_register,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return (
@@ -139,27 +164,6 @@ class QuorumIsNotAtomic(Experiment):
             async with stage.toxic("latency", delays, DELAYED):
                 await stage.last(DELAYED_S, "a writer and four readers race for key after key")
 
-    def conclude(self, recording: Recording) -> Findings:
-        trial = recording.trials[0]
-        tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
-        quorum, one = tried[QUORUM], tried[ONE]
-        return Findings(
-            observed=f"With R=2, W=2 {len(quorum.stale)} of"
-            f" {counted(quorum.reads, 'read')} were stale, and no order explains what was seen of"
-            f" {len(quorum.broken)} of {counted(len(quorum.results), 'key')}. With R=1, W=1"
-            f" {len(one.stale)} of {counted(one.reads, 'read')} were stale, and"
-            f" {len(one.broken)} of {counted(len(one.results), 'key')} have no order.",
-            rules=(
-                _found(trial, quorum),
-                _searched(trial, tried.values()),
-            ),
-            figures=tuple(_figure(trial, each) for each in tried.values()),
-            lanes=tuple(
-                _drawn(trial, each, *each.broken[0]) for each in (quorum, one) if each.broken
-            ),
-            tables=(_table(tried.values()),),
-        )
-
 
 def _tried(trial: Trial, mode: Mode) -> Tried:
     window = broken(trial)
@@ -173,72 +177,25 @@ def _tried(trial: Trial, mode: Mode) -> Tried:
     )
 
 
-# ---- rules
-
-
 def _found(trial: Trial, tried: Tried) -> RuleOutcome:
-    """Whether there is a history to show; without one the races were not close enough."""
-    unknown = sum(isinstance(result, Unknown) for result in tried.results.values())
-    if not tried.broken:
-        said = (
-            f"all of {counted(len(tried.results), 'key')} can be explained, or were given up"
-            f" ({unknown}): nobody looked at the right moment, and nothing is shown"
-        )
-        return RuleOutcome(rule=FOUND, verdict=Verdict.INVALID, said=said, trial=trial.name)
-    (_, key), clearest = tried.broken[0]
-    return RuleOutcome(
-        rule=FOUND,
-        verdict=Verdict.PASS,
-        said=f"{len(tried.broken)} of {counted(len(tried.results), 'key')} with R=2, W=2 are not"
-        f" linearizable; the clearest is {key}, with {len(clearest.operations)} operations",
-        trial=trial.name,
-        evidence=clearest.operations,
-    )
-
-
-def _searched(trial: Trial, tried: Iterable[Tried]) -> RuleOutcome:
-    """Whether each key was decided; one that was given up may be either."""
-    results = [result for each in tried for result in each.results.values()]
-    unknown = sum(isinstance(result, Unknown) for result in results)
-    return RuleOutcome(
-        rule=DECIDED,
-        verdict=Verdict.INVALID if unknown else Verdict.PASS,
-        said=f"the search for an order came to an end for {len(results) - unknown} of"
-        f" {counted(len(results), 'key')}",
-        trial=trial.name,
-    )
-
-
-# ---- what is shown
-
-
-def _figure(trial: Trial, tried: Tried) -> Figure:
-    none = tried.mode == ALL
-    return Figure(
-        label=f"keys that are not linearizable, {tried.mode.name}",
-        measured=tried.share,
-        predicted=0.0 if none else None,
-        tolerance=0.0 if none else None,
-        unit="%",
-        trial=trial.name,
-    )
+    """Without such a history, the races were not close enough to show anything."""
+    count = f"{len(tried.broken)} of {counted(len(tried.results), 'key')}"
+    said = f"{count} with R=2, W=2 are not linearizable"
+    outcome = stated(FOUND, trial, said, unknown="" if tried.broken else said)
+    return replace(outcome, evidence=tried.broken[0][1].operations if tried.broken else ())
 
 
 def _table(tried: Iterable[Tried]) -> Table:
-    return Table(
-        title="Which choice of R and W is one register",
-        said="A key is not linearizable if no order of its requests explains what each was shown."
-        " R + W above N rules out stale reads, not two readers who see a write come and go.",
-        columns=("mode", "keys", "not linearizable", "reads", "stale reads"),
-        rows=tuple(
-            (
-                each.mode.name,
-                str(len(each.results)),
-                f"{len(each.broken)} ({each.share or 0:.0f} %)",
-                str(each.reads),
-                str(len(each.stale)),
-            )
-            for each in tried
+    return Table.of(
+        "Which choice of R and W is linearizable",
+        "A key is not linearizable if no order of its requests explains what each read showed."
+        " Strict quorums with R + W > N rule out stale reads. But while a write is under way, one"
+        " reader may see it and a later one may not.",
+        (
+            {"mode": of.mode.name, "keys": len(of.results)}
+            | {"not linearizable": f"{len(of.broken)} ({of.share or 0:.0f} %)"}
+            | {"reads": of.reads, "stale reads": len(of.stale)}
+            for of in tried
         ),
     )
 
@@ -250,7 +207,7 @@ def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLine
         (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")
     )
     seen_s = max((op.returned_s for op in proof if not op.is_write), default=trial.head.duration_s)
-    primaries = next(p.primaries for p in trial.head.placements if (p.bucket, p.key) == place)
+    primaries = placements(trial)[place].primaries
     asked = ", ".join(dict.fromkeys(f"{op.client} asked {op.node}" for op in proof if not op.note))
     return Lanes(
         trial=trial.name,

@@ -1,11 +1,11 @@
-"""E28: what a replica missed is mended by the next read, with nothing else to mend it."""
+"""E28: a read repairs a replica that is behind, with hints and anti-entropy off."""
 
 from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.support.messages import Breach, counted, ruled
-from chaos.experiments.experiment import Experiment
+from chaos.checkers.support.messages import stated
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.host.waiting import until
 from chaos.model.faults import Killed, Scheduled
 from chaos.model.findings import Figure, Findings
@@ -26,37 +26,29 @@ LEFT: Final = "keys that they hold unlike afterwards"
 MENDED: Final = "one read repairs the replicas of its key"
 
 
-def mended(trials: Sequence[Trial]) -> Findings:
-    """Hold what differed before the reads against what differs after them."""
-    [trial] = trials
+@each_trial
+def mended(trial: Trial) -> Findings:
+    """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
+    said = f"{before} of {KEYS} keys differed when the node was back; {after} after one read each"
+    unknown = "" if before else "no replica had missed anything"
     return Findings(
-        observed=f"Replicas held {counted(before, 'key')} of {KEYS} unlike when the node was back."
-        f" After each had been read once, {after} were left.",
-        rules=(
-            ruled(
-                MENDED,
-                trial,
-                kept=f"all {counted(before, 'key')} that differed were mended by one read each",
-                broken="keys were read and not mended",
-                breaches=[Breach(f"{after} of {before} still differ")] if after else [],
-                unknown=[] if before else ["no replica had missed anything"],
-            ),
-        ),
-        figures=(Figure(label=BEHIND, measured=before), Figure(label=LEFT, measured=after)),
+        observed=f"{said}.",
+        rules=(stated(MENDED, trial, said, holds=not after, unknown=unknown),),
+        figures=(Figure(BEHIND, before), Figure(LEFT, after)),
     )
 
 
 class ReadRepair(Experiment):
-    """Reads mend what they find."""
+    """Reads repair the replicas that they find behind."""
 
     id = "E28"
     name = "read-repair"
-    title = "Reads mend what they find"
+    title = "Reads repair the replicas that they find behind"
     hypothesis = (
-        "A read is answered by two replicas and compared with the third a moment later. Who is"
-        " behind gets the newest state, so hot keys are right again before hints or anti-entropy"
-        " get to them."
+        "A read is answered by two replicas and compared with the third a moment later. A replica"
+        " that is behind gets the newest state, so hot keys are repaired without hints or"
+        " anti-entropy."
     )
     faults = (
         "A node is killed while clients write, and comes back. Hints and anti-entropy are switched"

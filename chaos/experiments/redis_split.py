@@ -3,15 +3,18 @@
 from collections.abc import Sequence
 
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import HALVES, SIDES
+from chaos.experiments.half_split import halves
 from chaos.experiments.measuring import as_the_ring_says
-from chaos.model.faults import Cut, known
-from chaos.model.links import PAST, CutKind
 from chaos.model.modes import Conflicts, Mode
 from chaos.trial.plan import TrialPlan, in_each
 from chaos.workloads.redis_clients import RedisClients
 
 STRICT = [Mode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS)]
+LOAD = (
+    *in_each(STRICT, RedisClients, 40, name="sessions", keys=20),
+    *in_each(STRICT, RedisClients, 30, name="counters", keys=10),
+    *in_each(STRICT, RedisClients, 30, name="locks", keys=80),
+)
 
 
 class RedisSplit(Experiment):
@@ -20,7 +23,7 @@ class RedisSplit(Experiment):
     id = "E33"
     name = "redis-split"
     title = "Redis clients keep sessions, counters and locks on both sides of a split"
-    hypothesis = "In a partition a Redis client gets a right answer or an error, never a wrong one."
+    hypothesis = "In a split a Redis client gets a right answer or an error, never a wrong one."
     faults = "All links between n1 n2 and n3 n4 n5 are cut."
     must_hold = (
         "A GET shows every SET and INCR that was acknowledged before it, and none that was refused."
@@ -30,17 +33,4 @@ class RedisSplit(Experiment):
     expect = (as_the_ring_says,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        return tuple(
-            TrialPlan(
-                name=cut,
-                title=f"links {PAST[CutKind(cut)]}",
-                sides=SIDES,
-                load=(
-                    *in_each(STRICT, RedisClients, 40, name="sessions", keys=20),
-                    *in_each(STRICT, RedisClients, 30, name="counters", keys=10),
-                    *in_each(STRICT, RedisClients, 30, name="locks", keys=80),
-                ),
-                faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 n2 | n3 n4 n5")),),
-            )
-            for cut in cuts
-        )
+        return halves(cuts, LOAD)

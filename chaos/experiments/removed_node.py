@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.support.messages import Breach, ruled
-from chaos.experiments.experiment import Experiment
+from chaos.experiments.experiment import Experiment, each_trial
 from chaos.model.findings import Figure, Findings, RuleOutcome
 from chaos.model.modes import Mode
 from chaos.model.recording import Trial
@@ -35,24 +35,23 @@ def stays_removed(trial: Trial) -> RuleOutcome:
         REMOVED,
         trial,
         is_safety=True,
-        kept="no node takes it for a member, nor does the one that had not heard of it",
-        broken="times it was a member again",
+        kept="no node lists it as a member, not even the one that missed the removal",
         breaches=[
-            *[Breach("a node takes it for a member in the end")] * back,
+            *[Breach("a node lists it as a member in the end")] * back,
             *[Breach("a node knew of the removal and forgot it")] * forgot,
         ],
-        unknown=[] if FORGOT in trial.head.figures else ["nobody looked at the members"],
+        unknown=[] if FORGOT in trial.head.figures else ["the members were not checked"],
     )
 
 
-def what_nodes_think(trials: Sequence[Trial]) -> Findings:
+@each_trial
+def what_nodes_think(trial: Trial) -> Findings:
     """Whom they take for a member when the other node has been back for a while."""
-    [trial] = trials
     back = trial.head.figures.get(BACK, 0.0)
     return Findings(
-        observed=f"{WATCHED_S:g} s after the other node was back, {back:.0f} nodes took the removed"
-        " one for a member.",
-        figures=(Figure(label=BACK, measured=back, predicted=0.0),),
+        observed=f"{WATCHED_S:g} s after the other node was back, {back:.0f} nodes listed the"
+        " removed one as a member.",
+        figures=(Figure(BACK, back, predicted=0.0),),
     )
 
 
@@ -63,8 +62,8 @@ class RemovedNode(Experiment):
     name = "removed-node"
     title = "A machine is lost and removed, and another node has not heard of it"
     hypothesis = (
-        "Who was removed stays removed, also if a node comes back that still takes it for a member:"
-        " what is newest counts, and not what is heard last."
+        "A removed node stays removed, even if a node returns that still lists it as a member."
+        " Gossip keeps the newest state, not the one that arrives last."
     )
     faults = (
         "A node is killed. Meanwhile another is lost for good, with its disk, and an operator"
@@ -74,7 +73,7 @@ class RemovedNode(Experiment):
         "No node takes the removed one for a member; nothing acknowledged is lost, siblings are"
         " exact, and all keys are on three of the four nodes that are left."
     )
-    predicted = "No figures: it is a matter of right or wrong."
+    predicted = "No figure is predicted; the rules decide."
     safety = (stays_removed,)
     expect = (what_nodes_think,)
 

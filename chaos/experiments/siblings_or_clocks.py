@@ -6,17 +6,25 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.experiments.additions import Additions, Overwritten, additions, called
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.half_split import HALVES, SIDES
-from chaos.model.faults import Cut, known
-from chaos.model.findings import Figure, Findings, Lanes, RuleOutcome, Table
-from chaos.model.links import CutKind, preferred
+from chaos.experiments.additions import (
+    NOTHING_LOST,
+    Additions,
+    Overwritten,
+    additions,
+    called,
+    lost_figure,
+    nothing_lost,
+)
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.half_split import SIDES, halves
+from chaos.model.findings import Findings, Lanes, RuleOutcome, Table
+from chaos.model.links import preferred
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Operation, Outcome, Recording, Trial
+from chaos.model.recording import Operation, Outcome, Trial
 from chaos.model.windows import broken
+from chaos.report.words import percent
 from chaos.trial.plan import ClientPlan, Flow, TrialPlan
-from chaos.workloads.elements import Loss, elements
+from chaos.workloads.elements import elements
 from chaos.workloads.set_add import SetAdd
 
 CALM_S: Final = 3.0
@@ -24,34 +32,24 @@ CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
 """Of all five clients together, to each set."""
 
-KEPT: Final = "siblings lose no acknowledged addition"
+KEPT: Final = NOTHING_LOST
 LOST: Final = "last write wins loses acknowledged additions"
 
 
 class Variant(NamedTuple):
-    """One way to keep the set; each has a set of its own.
-
-    Attributes:
-        is_locked: each addition is made under a lock that no partition stops.
-    """
+    """One way to keep a set. With `is_locked`, additions hold a lock that no split affects."""
 
     mode: Mode
     is_locked: bool = False
 
     @property
     def name(self) -> str:
-        """As tables have it, e.g. `last write wins, sloppy 2/2, with a perfect lock`."""
         return called(self.mode) + ", with a perfect lock" * self.is_locked
 
     @property
     def flow(self) -> Flow:
-        """What clients do with it."""
-        return Flow(
-            workload=_locked if self.is_locked else SetAdd,
-            mode=self.mode,
-            rate_hz=RATE_HZ,
-            at_random=True,
-        )
+        workload = _locked if self.is_locked else SetAdd
+        return Flow(workload=workload, mode=self.mode, rate_hz=RATE_HZ, at_random=True)
 
     @property
     def place(self) -> tuple[str, str]:
@@ -79,6 +77,23 @@ VARIANTS: Final = (
 Found = Mapping[Variant, Additions]
 
 
+@each_trial
+def what_was_lost(trial: Trial) -> Findings:
+    """The additions that each variant lost, and why."""
+    found = {each: additions(trial, each.place, each.mode) for each in VARIANTS}
+    kept = nothing_lost(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
+    return Findings(
+        observed=_in_words(found),
+        rules=(kept, _lost(trial, found)),
+        figures=tuple(
+            lost_figure(f"additions lost, {each.name}", each.mode, of.outcome.lost_percent)
+            for each, of in found.items()
+        ),
+        lanes=tuple(_lanes(trial, found)),
+        tables=(_table(found), _reasons(found)),
+    )
+
+
 class SiblingsOrClocks(Experiment):
     """What clocks throw away and siblings keep.
 
@@ -89,10 +104,10 @@ class SiblingsOrClocks(Experiment):
     name = "siblings-or-clocks"
     title = "What clocks throw away and siblings keep"
     hypothesis = (
-        "Where the last write by the clock wins, acknowledged additions to a set are lost: in a"
-        " partition, and whenever two clients race, even with clocks that agree; a perfect lock"
-        " stops the races and not the partition. Where both of two concurrent sets are kept as"
-        " siblings, and readers join them, none is lost."
+        "Last write wins loses acknowledged additions to a set: in a network split, and whenever"
+        " two clients race, even if the clocks agree. A perfect lock stops the races but not the"
+        " losses of the split. If concurrent sets are kept as siblings and readers merge them,"
+        " nothing is lost."
     )
     faults = (
         "Five clients, one for each node, add elements to the same set: read it, add one, write it."
@@ -101,85 +116,35 @@ class SiblingsOrClocks(Experiment):
     must_hold = "With siblings every acknowledged addition is in the set in the end."
     predicted = (
         "Siblings lose nothing and answer both sides. Last write wins with a sloppy quorum loses"
-        " the additions of one side of the cut, and those that raced. With a strict quorum the side"
-        " that has fewer of the set's primaries is refused instead, and the races remain unless a"
-        " lock prevents them."
+        " the additions of one side of the split, and those that raced. With a strict quorum, the"
+        " side with fewer of the set's primaries is refused instead; races remain unless a lock"
+        " prevents them."
     )
+    expect = (what_was_lost,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        kind = CutKind(preferred(cuts))
-        return (
-            TrialPlan(
-                name=kind.value,
-                title="five clients, and a set for each way to keep it",
-                sides=SIDES,
-                clients=[
-                    ClientPlan(name=f"c{node[1:]}", side=side, nodes=(node,))
-                    for side, nodes in SIDES.items()
-                    for node in nodes
-                ],
-                load=[variant.flow for variant in VARIANTS],
-                calm_s=CALM_S,
-                after_s=CALM_S,
-                faults=(known(Cut(ways=HALVES, kind=kind, said="n1 n2 | n3 n4 n5"), CUT_S),),
-            ),
-        )
-
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        found = {each: additions(trial, each.place, each.mode) for each in VARIANTS}
-        return Findings(
-            observed=_in_words(found),
-            rules=(_kept(trial, found), _lost(trial, found)),
-            figures=tuple(_figure(trial, *each) for each in found.items()),
-            lanes=tuple(_lanes(trial, found)),
-            tables=(_table(found), _reasons(found)),
-        )
+        clients = [
+            ClientPlan(name=f"c{node[1:]}", side=side, nodes=(node,))
+            for side, nodes in SIDES.items()
+            for node in nodes
+        ]
+        load, cut = [variant.flow for variant in VARIANTS], [preferred(cuts)]
+        return halves(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S)
 
 
 def _with(found: Found, conflicts: Conflicts) -> dict[Variant, Additions]:
     return {variant: of for variant, of in found.items() if variant.mode.conflicts is conflicts}
 
 
-# ---- rules
-
-
-def _kept(trial: Trial, found: Found) -> RuleOutcome:
-    operations = {operation.index: operation for operation in trial.operations}
-    kept = _with(found, Conflicts.SIBLINGS)
-    added = sum(len(of.outcome.acknowledged) for of in kept.values())
-    return ruled(
-        KEPT,
-        trial,
-        kept=f"all {counted(added, 'acknowledged addition')} to {counted(len(kept), 'set')} are in"
-        " them in the end",
-        broken="acknowledged additions are gone",
-        breaches=[
-            Breach(f"{loss.element}, by {told(operations[loss.write])}", _shown_by(loss))
-            for of in kept.values()
-            for loss in of.outcome.losses
-        ],
-        unknown=[*_untried(trial, kept)],
-    )
-
-
-def _shown_by(loss: Loss) -> tuple[int, ...]:
-    return (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by)
-
-
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
-    """The hypothesis, for sloppy quorums: with strict ones all depends on who races with whom."""
+    """The hypothesis, for sloppy quorums; with strict ones a loss depends on chance."""
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
     return ruled(
         LOST,
         trial,
-        kept="; ".join(
-            f"{variant.name}: {_share(of.outcome.lost, of.outcome.acknowledged)}"
-            for variant, of in sloppy.items()
-        ),
-        broken="sets without siblings lost nothing, against the hypothesis",
+        kept=f"lost by {_shares(sloppy)}",
         breaches=[
-            Breach(f"{variant.name}: none of {len(of.outcome.acknowledged)}")
+            Breach(f"{variant.name} lost none of {len(of.outcome.acknowledged)} additions")
             for variant, of in sloppy.items()
             if not of.outcome.lost
         ],
@@ -188,7 +153,7 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
 
 
 def _untried(trial: Trial, found: Iterable[Variant]) -> Iterator[str]:
-    """Sets to which not both sides added while they could not hear each other."""
+    """Sets to which a side added nothing during the split."""
     window = broken(trial)
     for variant in found:
         sides = {
@@ -197,112 +162,77 @@ def _untried(trial: Trial, found: Iterable[Variant]) -> Iterator[str]:
             if op.place == variant.place and op.is_write and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
-            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the cut"
+            yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the split"
 
 
-# ---- what is shown
-
-
-def _share(lost: frozenset[str], acknowledged: frozenset[str]) -> str:
-    share = 100 * len(lost) / len(acknowledged) if acknowledged else 0.0
-    return f"{len(lost)} of {len(acknowledged)} are gone ({share:.0f} %)"
+def _shares(found: Found) -> str:
+    return "; ".join(
+        f"{variant.name}: {len(of.outcome.lost)} of {len(of.outcome.acknowledged)}"
+        f" ({of.outcome.lost_percent:.0f} %)"
+        for variant, of in found.items()
+    )
 
 
 def _in_words(found: Found) -> str:
-    clocks = "; ".join(
-        f"{variant.name}: {_share(of.outcome.lost, of.outcome.acknowledged)}"
-        for variant, of in _with(found, Conflicts.LWW).items()
-    )
     kept = _with(found, Conflicts.SIBLINGS).values()
     lost = sum(len(of.outcome.lost) for of in kept)
     added = sum(len(of.outcome.acknowledged) for of in kept)
     most = max(of.siblings_max for of in kept)
     return (
         f"Of {added} additions acknowledged with siblings {lost} were lost, and no answer showed"
-        f" more than {counted(most, 'sibling')}. With last write wins: {clocks}."
-    )
-
-
-def _figure(trial: Trial, variant: Variant, of: Additions) -> Figure:
-    keeps = variant.mode.conflicts is Conflicts.SIBLINGS
-    return Figure(
-        label=f"acknowledged additions lost, {variant.name}",
-        measured=of.outcome.lost_percent,
-        predicted=0.0 if keeps else None,
-        tolerance=0.0 if keeps else None,
-        unit="%",
-        trial=trial.name,
+        f" more than {counted(most, 'sibling')}. Lost by {_shares(_with(found, Conflicts.LWW))}."
     )
 
 
 def _table(found: Found) -> Table:
-    return Table(
-        title="What became of the elements",
-        said="Tried: a client set out to add one; if it cannot read the set it writes nothing."
-        " Lost: acknowledged, and not in the set in the end. Found: in the set, though nobody was"
-        " told so. The lock is perfect: it reaches everybody whatever the network does, and the"
-        " wait for it counts as latency; no real lock could do that.",
-        columns=(
-            "set",
-            "tried",
-            "acknowledged",
-            "survivors",
-            "lost",
-            "found",
-            "acknowledged, %",
-            "lost, %",
-            "siblings at most",
-        ),
-        rows=tuple(
-            (
-                variant.name,
-                str(of.tried),
-                str(len(of.outcome.acknowledged)),
-                str(len(of.outcome.survivors)),
-                str(len(of.outcome.lost)),
-                str(len(of.outcome.unacknowledged)),
-                f"{of.acknowledged_percent:.1f}",
-                f"{of.outcome.lost_percent:.1f}",
-                str(of.siblings_max),
-            )
+    return Table.of(
+        "What became of the elements",
+        "Tried: a client began an addition; if it cannot read the set, it writes nothing. Lost:"
+        " acknowledged, and not in the set in the end. Found: in the set, though not acknowledged."
+        " The lock is perfect: unlike a real one, it works across the split.",
+        (
+            {
+                "set": variant.name,
+                "tried": of.tried,
+                "acknowledged": len(of.outcome.acknowledged),
+                "survivors": len(of.outcome.survivors),
+                "lost": len(of.outcome.lost),
+                "found": len(of.outcome.unacknowledged),
+                "acknowledged, %": f"{percent(len(of.outcome.acknowledged), of.tried) or 0:.1f}",
+                "lost, %": f"{of.outcome.lost_percent:.1f}",
+                "siblings at most": of.siblings_max,
+            }
             for variant, of in found.items()
         ),
     )
 
 
 def _reasons(found: Found) -> Table:
-    return Table(
-        title="Why they are gone",
-        said="Whoever adds an element writes the whole set as he read it. Where two do that at a"
-        " time, or on two sides of a cut, each writes a set without the other's element, and the"
-        " clock keeps one of the two sets. In a race the loser loses one element. By the cut one"
-        " side loses all that it added, for the write that hid the first of these hid what was"
-        " built on it as well; and so it goes on until the nodes have found each other again.",
-        columns=("set", "lost", "by the cut", "in a race", "the write that hid most"),
-        rows=tuple(
-            (
-                variant.name,
-                str(len(of.outcome.lost)),
-                str(sum(not one.is_race for one in of.overwritten)),
-                str(sum(one.is_race for one in of.overwritten)),
-                _worst(of.overwritten),
-            )
+    return Table.of(
+        "Why they are gone",
+        "A client reads the whole set and writes it back with one more element. If two do that at"
+        " the same time, or on two sides of a split, each set lacks the other's element, and the"
+        " clock keeps only one. A race loses one element. A split loses all that one side added.",
+        (
+            {
+                "set": variant.name,
+                "lost": len(of.outcome.lost),
+                "by the split": sum(not one.is_race for one in of.overwritten),
+                "in a race": sum(one.is_race for one in of.overwritten),
+                "the write that hid most": _worst(of.overwritten),
+            }
             for variant, of in _with(found, Conflicts.LWW).items()
         ),
     )
 
 
 def _worst(overwritten: Sequence[Overwritten]) -> str:
-    if not overwritten:
-        return "none"
-    by_index = {one.by.index: one.by for one in overwritten}
-    [(index, hidden)] = Counter(one.by.index for one in overwritten).most_common(1)
-    by = by_index[index]
-    return f"{told(by)} on side {by.side} hid {hidden}"
+    most = Counter(one.by for one in overwritten).most_common(1)
+    return next((f"{told(by)} on side {by.side} hid {count}" for by, count in most), "none")
 
 
 def _lanes(trial: Trial, found: Found) -> Iterator[Lanes]:
-    """One loss of each kind, where it can be seen best."""
+    """The clearest loss by the split, and the clearest by a race."""
     for variant, is_race in ((VARIANTS[1], False), (VARIANTS[0], True)):
         lost = [one for one in found[variant].overwritten if one.is_race is is_race]
         first = next((one for one in lost if one.write == one.rival and one.fork), None)
@@ -315,7 +245,7 @@ def _drawn(trial: Trial, variant: Variant, one: Overwritten) -> Lanes:
     read, blind = _read_of(own, one.write), _read_of(own, one.by)
     noticed = next((op for op in own if _misses(op, one)), None)
     shown = (one.fork, read, one.write, blind, one.by, noticed)
-    how = "in a race" if one.is_race else "by the cut"
+    how = "in a race" if one.is_race else "by the split"
     return Lanes(
         trial=trial.name,
         title=f"{variant.name}: how an element was lost {how}",
@@ -326,16 +256,13 @@ def _drawn(trial: Trial, variant: Variant, one: Overwritten) -> Lanes:
 
 
 def _story(
-    one: Overwritten,
-    read: Operation | None,
-    blind: Operation | None,
-    noticed: Operation | None,
+    one: Overwritten, read: Operation | None, blind: Operation | None, noticed: Operation | None
 ) -> str:
     write, by = one.write, one.by
     why = (
         "each had begun before the other was done"
         if one.is_race
-        else f"{by.client} was on side {by.side} of the cut and {write.client} on side {write.side}"
+        else f"{by.client} was on side {by.side} and {write.client} on side {write.side}"
     )
     end = (
         f" #{noticed.index} of {noticed.client}, at {noticed.invoked_s:.3f} s, is the first read on"

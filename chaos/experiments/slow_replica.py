@@ -1,19 +1,21 @@
-"""E20: one node is slow, and who waits for it is who asks for all."""
+"""E20: one node is slow, and only requests for all replicas wait for it."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.support.counters import rise
-from chaos.checkers.support.messages import Breach, counted, ruled, told
-from chaos.experiments.experiment import Experiment
-from chaos.experiments.measuring import ACTIONS, TAIL_S, quantile_ms
+from chaos.checkers.support.counters import HINTS_STORED, rise
+from chaos.checkers.support.messages import Breach, counted, listed, ruled, stated, told
+from chaos.checkers.support.objects import placements
+from chaos.checkers.support.spans import core
+from chaos.experiments.experiment import Experiment, each_trial
+from chaos.experiments.measuring import ACTIONS, TAIL_S, quantile_ms, suspicions
 from chaos.model.faults import Disturbed, Scheduled
 from chaos.model.findings import Figure, Findings, RuleOutcome, Table
 from chaos.model.links import Link, Stream, Toxic, all_links, latency
 from chaos.model.modes import Mode
-from chaos.model.recording import Fault, Operation, Outcome, Placement, Recording, Trial
-from chaos.model.windows import Window, broken, quiet
+from chaos.model.recording import Operation, Outcome, Trial
+from chaos.model.windows import Window, quiet
 from chaos.predictions.availability import READ, WRITE
 from chaos.predictions.delays import median_ms
 from chaos.trial.plan import NODES, TrialPlan, in_each
@@ -26,24 +28,163 @@ ALL: Final = Mode(r=3, w=3, sloppy=True)
 LATENCY_MS: Final = 200
 JITTER_MS: Final = 100
 LEAST_MS: Final = LATENCY_MS - JITTER_MS
-"""No byte of the slow node comes sooner; who has an answer earlier has not waited for it."""
+"""No byte of the slow node arrives sooner, so a quicker answer has not waited for it."""
 
 ADDED_MS_MAX: Final = LEAST_MS
-"""To the median of who need not wait; what waits for the slow node has twice that added."""
+"""To the median of requests that need not wait; waiting adds twice as much."""
 
 BUSY_MS: Final = 150.0
-"""Where even who has nothing to do with the slow node takes so long, nothing can be told."""
+"""If requests for other keys take this long, the machine is too busy to tell."""
 
 SLOW_S: Final = 9.0
 
 TOLERANCE_MS: Final = 80.0
 
 HINTED_SHARE_MAX: Final = 0.02
-"""Of writes: more than a replica or two that missed its time by chance."""
+"""Of writes; a replica may miss its deadline by chance now and then."""
 
-WAITS: Final = "an answer of all three primaries waits for the slow one"
-GOES_ON: Final = "an answer of fewer primaries does not"
-ALIVE: Final = "slow is not dead"
+WAITS: Final = "a request for all three primaries waits for the slow one"
+GOES_ON: Final = "a request for fewer primaries does not wait for the slow one"
+ALIVE: Final = "a slow node is not suspected"
+
+_ROLES: Final = ("it is a primary", "it is no primary", "it coordinates")
+_PRIMARY, _NO_PRIMARY, _COORDINATOR = _ROLES
+
+
+class _Sorted:
+    """The answered requests of a trial, by what the slow node is to their key."""
+
+    def __init__(self, trial: Trial) -> None:
+        [fault] = trial.head.faults
+        self.trial = trial
+        self.slow = min(set.intersection(*(set(link.split(">")) for link in fault.targets)))
+        from_s, until_s = core(fault, trial.head.duration_s)
+        self.window = Window(from_s, until_s - TAIL_S)
+
+    def of(
+        self, role: str, mode: Mode, action: str, window: Window | None = None
+    ) -> list[Operation]:
+        """The requests for which it has this role; while it was slow, or in another window."""
+        return [
+            op
+            for op in (window or self.window).of(self.trial)
+            if op.mode == mode.name and op.action in ACTIONS[action]
+            if op.outcome is Outcome.OK and not op.note and self._role(op) == role
+        ]
+
+    def added_ms(self, mode: Mode, action: str) -> float | None:
+        """How much a slow primary raises the median, compared with other keys at the same time."""
+        there, others = (quantile_ms(self.of(role, mode, action), 0.5) for role in _ROLES[:2])
+        return None if there is None or others is None else there - others
+
+    def _role(self, op: Operation) -> str:
+        primaries = placements(self.trial)[op.place].primaries
+        if op.is_write and op.node not in primaries and primaries[0] == self.slow:
+            return _COORDINATOR
+        return _PRIMARY if self.slow in primaries else _NO_PRIMARY
+
+
+@each_trial
+def who_waits(trial: Trial) -> Findings:
+    """How much the slow node adds to requests for one, two and three replicas."""
+    found = _Sorted(trial)
+    window, others = found.window, len(trial.head.nodes) - 1
+    replies = rise(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
+    rate_hz = replies / (window.until_s - window.from_s) / others
+    predicted_ms = median_ms(LATENCY_MS, JITTER_MS, rate_hz)
+    added = {(mode, act): found.added_ms(mode, act) for mode in trial.head.modes for act in ACTIONS}
+    said = {which: f"{added_ms or 0:+.0f} ms" for which, added_ms in added.items()}
+    return Findings(
+        observed=f"With {found.slow} among the primaries, the median write changed by"
+        f" {said[TWO, WRITE]} with W=2 and {said[ALL, WRITE]} with W=3, the median read by"
+        f" {said[TWO, READ]} with R=2 and {said[ALL, READ]} with R=3. The prediction for three is"
+        f" {predicted_ms:+.0f} ms.",
+        rules=(_waits(found), _goes_on(found), _alive(trial, window)),
+        figures=(
+            *(
+                Figure(f"a slow primary adds to the median {action}, {mode.name}", ms, "ms", *to)
+                for (mode, action), ms in added.items()
+                for to in [(predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)]
+            ),
+            Figure("hints stored while it was slow", rise(trial, HINTS_STORED, *window)),
+        ),
+        tables=(_table(found),),
+    )
+
+
+def _table(found: _Sorted) -> Table:
+    return Table.of(
+        "Which requests wait for the slow node",
+        "Median and 99th percentile in milliseconds. Only a request for all three primaries waits"
+        " for the slowest. But a node that is no primary forwards a write to the first primary; if"
+        " that is the slow node, the write is slow whatever W is.",
+        (
+            {"": f"{mode.name}, {action}s"}
+            | {"before": _cell(found.of(_PRIMARY, mode, action, quiet(found.trial)))}
+            | {role: _cell(found.of(role, mode, action)) for role in _ROLES}
+            for mode in found.trial.head.modes
+            for action in ACTIONS
+        ),
+    )
+
+
+def _cell(operations: Sequence[Operation]) -> str:
+    median, most = quantile_ms(operations, 0.5), quantile_ms(operations, 0.99)
+    return "none" if median is None or most is None else f"{median:.1f}, {most:.1f}"
+
+
+def _waits(found: _Sorted) -> RuleOutcome:
+    took_ms = {
+        op: 1000 * (op.returned_s - op.invoked_s)
+        for action in ACTIONS
+        for op in found.of(_PRIMARY, ALL, action)
+    }
+    least = f"no reply of {found.slow} can arrive within {LEAST_MS} ms"
+    return ruled(
+        WAITS,
+        found.trial,
+        kept=f"the quickest of {counted(len(took_ms), 'answer')} took"
+        f" {min(took_ms.values(), default=0):.0f} ms; {least}",
+        breaches=[
+            Breach(f"{told(op)} was answered in {ms:.0f} ms, but {least}", (op.index,))
+            for op, ms in took_ms.items()
+            if ms < LEAST_MS
+        ],
+        unknown=[] if took_ms else ["no request for all three primaries was answered"],
+    )
+
+
+def _goes_on(found: _Sorted) -> RuleOutcome:
+    added = {
+        f"{action}s with {mode.name}": found.added_ms(mode, action)
+        for mode in (ONE, TWO)
+        for action in ACTIONS
+    }
+    unknown = [f"there were no {name}" for name, ms in added.items() if ms is None]
+    usual = [quantile_ms(found.of(_NO_PRIMARY, mode, READ), 0.5) or 0.0 for mode in (ONE, TWO)]
+    if max(usual) > BUSY_MS:
+        unknown.append(f"other keys took {max(usual):.0f} ms: the machine is too busy to tell")
+    said = listed([f"{ms or 0:+.1f} ms for {name}" for name, ms in added.items()])
+    return stated(
+        GOES_ON,
+        found.trial,
+        f"a slow primary changed the median by {said}; the limit is {ADDED_MS_MAX} ms",
+        holds=all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values()),
+        unknown="; ".join(unknown),
+    )
+
+
+def _alive(trial: Trial, window: Window) -> RuleOutcome:
+    samples, breaches = suspicions(trial, window)
+    stored, writes = rise(trial, HINTS_STORED, *window), sum(op.is_write for op in window.of(trial))
+    hints = f"{stored:.0f} hints were stored for {counted(writes, 'write')}"
+    return ruled(
+        ALIVE,
+        trial,
+        kept=f"all nodes saw each other as up in {counted(samples, 'sample')}, and {hints}",
+        breaches=breaches + ([Breach(hints)] if stored > HINTED_SHARE_MAX * writes else []),
+        unknown=[] if samples else ["no node was sampled meanwhile"],
+    )
 
 
 class SlowReplica(Experiment):
@@ -53,283 +194,43 @@ class SlowReplica(Experiment):
     name = "slow-replica"
     title = "One node answers late"
     hypothesis = (
-        "The W-th fastest answer decides how long a write takes, the R-th how long a read does: one"
-        " slow primary in three is felt by nobody who asks for two, and by everybody who asks for"
-        " three. Slow is not dead: nobody takes its place."
+        "A write takes as long as its W-th fastest replica, a read as long as its R-th. So one slow"
+        " primary of three delays only requests for all three. A slow node is not suspected."
     )
     faults = (
         f"All that one node sends to others, requests and replies, comes"
         f" {LATENCY_MS}±{JITTER_MS} ms late, for {SLOW_S:g} s. Clients ask the other nodes."
     )
     must_hold = (
-        f"No answer of three primaries comes within {LEAST_MS} ms, which would be a lie; to the"
-        f" median of one or two the slow primary adds less than {ADDED_MS_MAX} ms. All nodes take"
-        " all for up throughout, and hardly keep hints."
+        f"No request for three primaries is answered within {LEAST_MS} ms. To the median of"
+        f" requests for one or two, the slow primary adds less than {ADDED_MS_MAX} ms. All nodes"
+        " see each other as up, and store hardly any hints."
     )
     predicted = (
         "To the median of R=3 and W=3 a slow primary adds that of its delay: on a busy link more"
         f" than {LATENCY_MS} ms, as bytes do not overtake each other. To others it adds nothing."
     )
+    expect = (who_waits,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         slow = Random(seed).choice(NODES)
         said = f"all that {slow} sends comes {LATENCY_MS}±{JITTER_MS} ms late"
-        return (
-            TrialPlan(
-                name="slow",
-                title="one slow node",
-                sides={"others": tuple(node for node in NODES if node != slow)},
-                load=in_each((ONE, TWO, ALL), Registers, 35, keys=60),
-                faults=[
-                    Scheduled(
-                        fault=Disturbed(kind="latency", toxics=_late(slow), said=said),
-                        lasts_s=SLOW_S,
-                    )
-                ],
-                calm_s=3,
-                node={"replica_timeout_s": 1.0},
-            ),
+        fault = Disturbed(kind="latency", toxics=_late(slow), said=said)
+        plan = TrialPlan(
+            name="slow",
+            title="one slow node",
+            sides={"others": tuple(node for node in NODES if node != slow)},
+            load=in_each((ONE, TWO, ALL), Registers, 35, keys=60),
+            faults=[Scheduled(fault=fault, lasts_s=SLOW_S)],
+            calm_s=3,
+            node={"replica_timeout_s": 1.0},
         )
-
-    def conclude(self, recording: Recording) -> Findings:
-        [trial] = recording.trials
-        [fault] = trial.head.faults
-        slow, window = _slow(fault), _felt(trial)
-        sorts = _Sorts(trial, slow)
-        predicted_ms = _predicted_ms(trial, slow, window)
-        added = {
-            (mode, action): _added(
-                trial, sorts, window, mode, action, predicted_ms if mode == ALL else None
-            )
-            for mode in trial.head.modes
-            for action in ACTIONS
-        }
-        stored = rise(trial, ("hints_stored_total",), window.from_s, window.until_s)
-        told_ms = {which: figure.measured or 0.0 for which, figure in added.items()}
-        return Findings(
-            observed=f"That {slow} is one of the primaries changed the median write by"
-            f" {told_ms[TWO, WRITE]:+.0f} ms with W=2 and {told_ms[ALL, WRITE]:+.0f} ms with W=3,"
-            f" the median read by {told_ms[TWO, READ]:+.0f} ms with R=2 and by"
-            f" {told_ms[ALL, READ]:+.0f} ms with R=3; predicted for three is"
-            f" {predicted_ms:+.0f} ms. {stored:.0f} hints were stored.",
-            rules=(
-                _waits(trial, sorts, window),
-                _goes_on(trial, sorts, window, added),
-                _alive(trial, window),
-            ),
-            figures=(
-                *added.values(),
-                Figure(label="hints stored while it was slow", measured=stored),
-            ),
-            tables=(_table(trial, sorts, window),),
-        )
+        return (plan,)
 
 
 def _late(slow: str) -> dict[Link, Sequence[Toxic]]:
     """What the node sends: requests on links that it dials, replies on those that others do."""
+    up, down = (latency(way, LATENCY_MS, JITTER_MS) for way in (Stream.UPSTREAM, Stream.DOWNSTREAM))
     return {
-        link: [
-            latency(
-                Stream.UPSTREAM if link.source == slow else Stream.DOWNSTREAM,
-                LATENCY_MS,
-                JITTER_MS,
-            )
-        ]
-        for link in all_links(NODES)
-        if slow in link
+        link: [up if link.source == slow else down] for link in all_links(NODES) if slow in link
     }
-
-
-def _felt(trial: Trial) -> Window:
-    """While it was slow; what is sent just before the end may be answered quickly after it."""
-    whole = broken(trial) or quiet(trial)
-    return whole._replace(until_s=whole.until_s - TAIL_S)
-
-
-def _slow(fault: Fault) -> str:
-    """The node that all broken links have in common."""
-    ends = [set(target.split(">")) for target in fault.targets]
-    return min(set.intersection(*ends))
-
-
-# ---- which requests have to do with the slow node
-
-
-class _Sorts:
-    """Sorts requests by what the slow node is to them."""
-
-    def __init__(self, trial: Trial, slow: str) -> None:
-        self._primaries = {(where.bucket, where.key): where for where in trial.head.placements}
-        self._slow = slow
-
-    def waiting(self, operations: Iterable[Operation], mode: Mode, action: str) -> list[Operation]:
-        """Answered by a quick coordinator, for an object that has a primary on the node."""
-        return [
-            operation
-            for operation in self._answered(operations, mode, action)
-            if self._slow in self._of(operation).primaries and not self._is_handed(operation)
-        ]
-
-    def elsewhere(
-        self, operations: Iterable[Operation], mode: Mode, action: str
-    ) -> list[Operation]:
-        """Those for objects that have none there."""
-        return [
-            operation
-            for operation in self._answered(operations, mode, action)
-            if self._slow not in self._of(operation).primaries
-        ]
-
-    def handed(self, operations: Iterable[Operation], mode: Mode, action: str) -> list[Operation]:
-        """Writes that came to a node which is no primary, and went on to the slow one."""
-        return [op for op in self._answered(operations, mode, action) if self._is_handed(op)]
-
-    def _answered(
-        self, operations: Iterable[Operation], mode: Mode, action: str
-    ) -> list[Operation]:
-        return [
-            operation
-            for operation in operations
-            if operation.mode == mode.name
-            and operation.action in ACTIONS[action]
-            and operation.outcome is Outcome.OK
-            and not operation.note
-        ]
-
-    def _is_handed(self, operation: Operation) -> bool:
-        primaries = self._of(operation).primaries
-        return operation.is_write and operation.node not in primaries and primaries[0] == self._slow
-
-    def _of(self, operation: Operation) -> Placement:
-        return self._primaries[operation.place]
-
-
-def _added(
-    trial: Trial,
-    sorts: "_Sorts",
-    window: Window,
-    mode: Mode,
-    action: str,
-    predicted_ms: float | None,
-) -> Figure:
-    """By how much the slow primary raises the median: against objects that have no primary there.
-
-    Both are asked for at the same time, so whatever else this machine does is in both.
-    """
-    concerned = quantile_ms(sorts.waiting(window.of(trial), mode, action), 0.5)
-    others = quantile_ms(sorts.elsewhere(window.of(trial), mode, action), 0.5)
-    return Figure(
-        label=f"added to the median {action} by a slow primary, {mode.name}",
-        measured=None if concerned is None or others is None else concerned - others,
-        unit="ms",
-        predicted=predicted_ms,
-        tolerance=None if predicted_ms is None else TOLERANCE_MS,
-        trial=trial.name,
-    )
-
-
-def _predicted_ms(trial: Trial, slow: str, window: Window) -> float:
-    """The median delay of one of the node's streams, from how many replies each carried."""
-    replies = rise(trial, ("requests_from_peers_total",), *window, nodes=[slow])
-    rate_hz = replies / (window.until_s - window.from_s) / (len(trial.head.nodes) - 1)
-    return median_ms(LATENCY_MS, JITTER_MS, rate_hz)
-
-
-def _table(trial: Trial, sorts: _Sorts, window: Window) -> Table:
-    rows = []
-    for mode in trial.head.modes:
-        for action in ACTIONS:
-            groups = (
-                sorts.waiting(quiet(trial).of(trial), mode, action),
-                sorts.elsewhere(window.of(trial), mode, action),
-                sorts.waiting(window.of(trial), mode, action),
-                sorts.handed(window.of(trial), mode, action),
-            )
-            rows.append((f"{mode.name}, {action}s", *map(_cell, groups)))
-    return Table(
-        title="Who feels the slow node",
-        said="Median and 99th percentile in milliseconds. Of three primaries the slowest is waited"
-        " for by those only who want all three. There is another way to meet it: a node that is no"
-        " primary of a key hands a write to the first primary, and if that is the slow one the"
-        " write is slow whatever W is.",
-        columns=("", "before", "it is no primary", "it is a primary", "it coordinates"),
-        rows=tuple(rows),
-    )
-
-
-def _cell(operations: Sequence[Operation]) -> str:
-    median, most = quantile_ms(operations, 0.5), quantile_ms(operations, 0.99)
-    return "none" if median is None or most is None else f"{median:.1f}, {most:.1f}"
-
-
-# ---- rules
-
-
-def _waits(trial: Trial, sorts: _Sorts, window: Window) -> RuleOutcome:
-    found = [op for action in ACTIONS for op in sorts.waiting(window.of(trial), ALL, action)]
-    early = [op for op in found if 1000 * (op.returned_s - op.invoked_s) < LEAST_MS]
-    quickest = min((1000 * (op.returned_s - op.invoked_s) for op in found), default=0.0)
-    return ruled(
-        WAITS,
-        trial,
-        kept=f"the quickest of {counted(len(found), 'answer')} took {quickest:.0f} ms, and the slow"
-        f" node says nothing before {LEAST_MS} ms",
-        broken=f"answers came within {LEAST_MS} ms, before the slow node can have said anything",
-        breaches=[Breach(told(op), (op.index,)) for op in early],
-        unknown=[] if found else ["nobody asked for all three primaries"],
-    )
-
-
-def _goes_on(
-    trial: Trial, sorts: _Sorts, window: Window, added: Mapping[tuple[Mode, str], Figure]
-) -> RuleOutcome:
-    said, breaches, unknown = [], [], []
-    for mode in (ONE, TWO):
-        usual_ms = quantile_ms(sorts.elsewhere(window.of(trial), mode, READ), 0.5)
-        if usual_ms is None or usual_ms > BUSY_MS:
-            unknown.append(
-                f"the median read that has nothing to do with the slow node took"
-                f" {usual_ms or 0:.0f} ms ({mode.name}): this machine is too busy to tell"
-            )
-        for action in ACTIONS:
-            added_ms = added[mode, action].measured
-            said.append(f"{added_ms or 0:+.1f} ms ({mode.name}, {action}s)")
-            if added_ms is None:
-                unknown.append(f"there was no {action} in mode {mode.name}")
-            elif added_ms > ADDED_MS_MAX:
-                breaches.append(Breach(said[-1]))
-    return ruled(
-        GOES_ON,
-        trial,
-        kept=f"a slow primary changed medians by {', '.join(said)}",
-        broken="medians are those of who waits for the slow node",
-        breaches=breaches,
-        unknown=unknown,
-    )
-
-
-def _alive(trial: Trial, window: Window) -> RuleOutcome:
-    members = len(trial.head.nodes)
-    looks = [sample for sample in trial.samples if window.from_s <= sample.at_s <= window.until_s]
-    stored = rise(trial, ("hints_stored_total",), window.from_s, window.until_s)
-    doubts = [
-        Breach(f"{node} took {seen['up']:.0f} of {members} for up at {sample.at_s:.1f} s")
-        for sample in looks
-        for node, seen in sorted(sample.nodes.items())
-        if seen.get("up", members) < members
-    ]
-    written = sum(op.is_write for op in window.of(trial))
-    kept_for = (
-        [Breach(f"{stored:.0f} hints were stored for {written} writes")]
-        if stored > HINTED_SHARE_MAX * written
-        else []
-    )
-    return ruled(
-        ALIVE,
-        trial,
-        kept=f"all nodes took all for up in {counted(len(looks), 'look')}, and stored {stored:.0f}"
-        f" hints for {counted(written, 'write')}",
-        broken="signs that a slow node was taken for a dead one",
-        breaches=[*doubts, *kept_for],
-        unknown=[] if looks else ["no node was looked at meanwhile"],
-    )

@@ -1,22 +1,18 @@
-"""What becomes of deleted keys, by what clients were shown and what nodes held. Pure.
+"""What became of deleted keys, by what clients read and nodes held. Pure."""
 
-Nobody may be shown again what was deleted, nobody may lose what was written since, and tombstones
-go when all is well, not before.
-"""
-
-from collections.abc import Sequence
 from typing import Final
 
 from chaos.checkers.causality import Causality
-from chaos.checkers.missed import Place, by_object
-from chaos.checkers.support.messages import Breach, at, counted, ruled, told
+from chaos.checkers.missed import Place, by_object, is_read
+from chaos.checkers.support.messages import Breach, at, counted, ruled, stated, told
+from chaos.checkers.support.objects import states_by_place
 from chaos.model.findings import RuleOutcome, Table
 from chaos.model.recording import Action, Operation, Outcome, Trial
 from chaos.workloads.scripted_deletes import LOOK, Fate
 from chaos.workloads.workload import PRELOAD
 
 FORGOTTEN_S_MAX: Final = 60.0
-"""Until tombstones are forgotten, once all is well; three looks with waits between take a third."""
+"""Until tombstones are collected, after the last fault; a third of it is usual."""
 
 FORGOTTEN: Final = "forgotten"
 """The moment at which no node held a tombstone any more."""
@@ -25,16 +21,16 @@ BURIED: Final = "deleted keys whose tombstone two nodes held while a primary was
 MISSING: Final = "deleted keys whose tombstone fewer than two nodes held while a primary was dead"
 
 TORN: Final = "torn"
-"""The workload whose keys are written on one side of a cut and deleted on the other."""
+"""The workload whose keys are written on one side of a split and deleted on the other."""
 
 UNTOUCHED: Final = "left alone"
-TORN_APART: Final = "written on one side of a cut, deleted on the other"
-REVIVED_LATER: Final = "deleted, forgotten, and written again"
+TORN_APART: Final = "written on one side of a split, deleted on the other"
+REVIVED_LATER: Final = "deleted, collected, and written again"
 
-NEVER_SHOWN: Final = "what is deleted is never shown again"
-SHOWN: Final = "what was written since is shown by every node"
-WAITS: Final = "no tombstone is forgotten while a primary is away"
-FORGETS: Final = "deleted keys are forgotten in the end"
+NEVER_SHOWN: Final = "a deleted value is never read again"
+SHOWN: Final = "every node shows the writes that followed a delete"
+WAITS: Final = "no tombstone is collected while a primary is down"
+FORGETS: Final = "all tombstones are collected in the end"
 
 
 def rules(trial: Trial) -> tuple[RuleOutcome, ...]:
@@ -48,7 +44,7 @@ def deleted_places(trial: Trial) -> set[Place]:
 
 
 def without_value(trial: Trial) -> list[Place]:
-    """The objects of which nothing but a tombstone was left when all was well."""
+    """The keys that had only a tombstone when the faults were over."""
     return [p for p, fate in _fates(trial).items() if fate in (REVIVED_LATER, Fate.GONE)]
 
 
@@ -63,40 +59,31 @@ def reads_after_deletion(trial: Trial) -> list[Operation]:
     deleted_s: dict[Place, float] = {}
     for operation in filter(_is_deletion, trial.operations):
         deleted_s.setdefault(operation.place, operation.returned_s)
-    return [
-        operation
-        for operation in trial.operations
-        if _is_read(operation)
-        and operation.invoked_s > deleted_s.get(operation.place, float("inf"))
-    ]
+    reads = filter(is_read, trial.operations)
+    return [read for read in reads if read.invoked_s > deleted_s.get(read.place, float("inf"))]
 
 
 def shown_again(trial: Trial) -> dict[int, Breach]:
-    """Reads that showed what had been deleted before they began, by their index.
+    """Reads that showed a value deleted before they began, by their index.
 
-    Quorums that overlap never may. Others may as long as replicas differ, but not any more once
-    the tombstone has come to all and is forgotten.
+    Strict quorums with R + W > N never may. Others may until the tombstone has been collected.
     """
     overlap = {mode.name for mode in trial.head.modes if mode.overlaps}
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
     found: dict[int, Breach] = {}
-    for place, operations in by_object(trial.operations).items():
+    for operations in by_object(trial.operations).values():
         causality = Causality(operations)
         for delete in filter(_is_deletion, operations):
             gone = causality.certain_ancestors(delete.index)
             from_s = delete.returned_s if delete.mode in overlap else forgotten_s
             for read in operations:
                 writers = map(causality.writers_of, read.shown or ())
-                if not _is_read(read) or read.invoked_s < from_s:
+                if not is_read(read) or read.invoked_s < from_s:
                     continue
                 if any(of_one and gone.issuperset(of_one) for of_one in writers):
-                    said = f"{told(read)} of {at(place)} showed what {told(delete)} had deleted"
+                    said = f"{told(read)} showed the value that {told(delete)} had removed"
                     found[read.index] = Breach(said, (delete.index, read.index))
     return found
-
-
-def _is_read(operation: Operation) -> bool:
-    return operation.action is Action.GET and operation.outcome is Outcome.OK
 
 
 def _never_shown(trial: Trial) -> RuleOutcome:
@@ -105,15 +92,14 @@ def _never_shown(trial: Trial) -> RuleOutcome:
         NEVER_SHOWN,
         trial,
         kept=f"{counted(len(reads), 'read')} asked for deleted keys, and none showed a value that a"
-        " strict quorum had deleted, nor any that had been forgotten",
-        broken="reads showed what was deleted",
+        " strict quorum had deleted, nor any after its tombstone was collected",
         breaches=[*shown_again(trial).values()],
         unknown=[] if reads else ["nobody read what was deleted"],
     )
 
 
 def _all_there(trial: Trial) -> RuleOutcome:
-    """After all that, every node shows a key as the others hold it."""
+    """In the end, every node shows a key as its primaries hold it."""
     held: dict[Place, set[str]] = {}
     for state in trial.final:
         texts = held.setdefault((state.bucket, state.key), set())
@@ -124,50 +110,38 @@ def _all_there(trial: Trial) -> RuleOutcome:
         trial,
         kept=f"{counted(len(looks), 'read')}, of every key at every node, showed what its primaries"
         " hold",
-        broken="reads showed something else than the primaries hold",
         breaches=[
-            Breach(f"{told(look)} of {at(look.place)} at {look.node}", (look.index,))
+            Breach(f"{told(look)} did not show what the primaries hold", (look.index,))
             for look in looks
             if set(look.shown or ()) != held.get(look.place, set())
         ],
-        unknown=[] if looks else ["nobody looked"],
+        unknown=[] if looks else ["no key was read in the end"],
     )
 
 
 def _waits(trial: Trial) -> RuleOutcome:
-    figures = trial.head.figures
-    buried, missing = figures.get(BURIED, 0), figures.get(MISSING, 0)
-    said = f"of {buried + missing:.0f} tombstones {missing:.0f} were on fewer than two nodes"
-    return ruled(
-        WAITS,
-        trial,
-        kept=f"all {buried:.0f} tombstones were on two nodes at least when the primary returned",
-        broken="times tombstones were gone too early",
-        breaches=[Breach(said)] if missing else [],
-        unknown=[] if buried + missing else ["nobody looked for tombstones"],
-    )
+    buried, missing = (trial.head.figures.get(name, 0) for name in (BURIED, MISSING))
+    said = f"{buried:.0f} of {buried + missing:.0f} tombstones were on two nodes at its restart"
+    unknown = "" if buried + missing else "tombstones were not counted"
+    return stated(WAITS, trial, said, holds=not missing, unknown=unknown)
 
 
 def _forgets(trial: Trial) -> RuleOutcome:
     """In the end nothing is left of a deleted key, on any node."""
-    live = {
-        (state.bucket, state.key)
-        for state in trial.final
-        if any(not v.deleted for v in state.values)
-    }
     left = [
-        Breach(f"{state.node} still holds a tombstone of {at((state.bucket, state.key))}")
-        for state in trial.final
-        if state.values and (state.bucket, state.key) not in live
+        Breach(f"{state.node} still holds a tombstone of {at(place)}", (), place, state.node)
+        for place, states in states_by_place(trial).items()
+        if all(value.deleted for state in states for value in state.values)
+        for state in states
+        if state.values
     ]
     after_s = forgotten_after_s(trial)
-    late = [] if after_s is not None else [Breach(f"not all were in {FORGOTTEN_S_MAX:g} s")]
+    late = [] if after_s is not None else [Breach(f"some were left after {FORGOTTEN_S_MAX:g} s")]
     return ruled(
         FORGETS,
         trial,
-        kept=f"no node held a tombstone {after_s or 0:.1f} s after all was well, and nothing is"
+        kept=f"no node held a tombstone {after_s or 0:.1f} s after the last fault, and nothing is"
         " left of any key that was not written again",
-        broken="tombstones were not forgotten",
         breaches=[*late, *left],
     )
 
@@ -178,12 +152,20 @@ def table(trial: Trial) -> Table:
     fates = _fates(trial)
     for look in filter(_is_look, trial.operations):
         looks.setdefault(fates.get(look.place, UNTOUCHED), []).append(look)
-    return Table(
-        title="What every node showed in the end",
-        said="When everything was forgotten every key was read at every node. What is deleted shows"
-        " nothing; what was written beside a deletion, unknown to who deleted, stays.",
-        columns=("what became of the key", "keys", "reads", "showed a value", "showed nothing"),
-        rows=tuple(_row(fate, of) for fate, of in looks.items()),
+    return Table.of(
+        "What every node showed in the end",
+        "After the tombstones were collected, every key was read through every node. A deleted key"
+        " shows nothing; a write that was concurrent with the delete stays.",
+        (
+            {
+                "what became of the key": fate,
+                "keys": len({look.place for look in own}),
+                "reads": len(own),
+                "showed a value": sum(bool(look.shown) for look in own),
+                "showed nothing": sum(not look.shown for look in own),
+            }
+            for fate, own in looks.items()
+        ),
     )
 
 
@@ -203,12 +185,6 @@ def _fates(trial: Trial) -> dict[Place, str]:
         elif puts:
             fates[place] = str(Fate.KEPT)
     return fates
-
-
-def _row(fate: str, looks: Sequence[Operation]) -> tuple[str, ...]:
-    values = sum(bool(look.shown) for look in looks)
-    keys = len({look.place for look in looks})
-    return fate, str(keys), str(len(looks)), str(values), str(len(looks) - values)
 
 
 def _is_deletion(operation: Operation) -> bool:

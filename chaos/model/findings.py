@@ -1,7 +1,6 @@
-"""What was concluded from a recording: verdicts, figures, and what to draw.
+"""What is concluded from a recording: verdicts, figures, and what to draw.
 
-Made by `experiments` with the help of `checkers` and `predictions`, shown by `report`. All of it is
-computed from the recording alone, so a report can be made again from the files of a run.
+All of it follows from the recording alone, so a report can be made again from a run's files.
 """
 
 import enum
@@ -12,16 +11,16 @@ import msgspec
 from chaos.model.recording import Operation
 
 SPOILED_MAX = 2
-"""Requests of each share that may go unanswered against the prediction."""
+"""Requests of one mode, side and action that may fail against the prediction."""
 
 
 class Verdict(enum.StrEnum):
-    """What may be said of the store."""
+    """The result of a rule or of a run."""
 
     PASS = "pass"
     FAIL = "fail"
     INVALID = "invalid"
-    """The lab did not do what it meant to, so nothing may be concluded."""
+    """Faults or load were not as planned, so nothing may be concluded."""
 
 
 def overall(verdicts: Iterable[Verdict]) -> Verdict:
@@ -91,15 +90,12 @@ def verdict_on(rules: Iterable[RuleOutcome]) -> Verdict:
     return overall(one.verdict for one in deciding(rules))
 
 
-class Figure(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
-    """A number that was measured, beside what was predicted.
+class Figure(msgspec.Struct, frozen=True, rename={"trial": "take"}):
+    """A measured number, beside its prediction if there is one.
 
     Attributes:
-        label: what it is.
-        unit: `%`, `ms`, `s`, `keys`, ...; shown after the number.
-        predicted: None if nothing was.
-        tolerance: how far apart they may be for the rule that holds them together; None if no rule
-            does.
+        unit: `%`, `ms`, `s`, ...; shown after the number.
+        tolerance: the largest allowed difference; None if the prediction is not checked.
     """
 
     label: str
@@ -111,22 +107,20 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}
 
     @property
     def holds(self) -> bool:
-        """Whether it is as near to the prediction as it must be."""
         if self.tolerance is None or self.predicted is None:
             return True
         return self.measured is not None and abs(self.measured - self.predicted) <= self.tolerance
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
-    """What share of requests was answered, in one mode, on one side, while a fault lasted.
+    """The percentage of requests that were answered in one mode, on one side, during a fault.
 
     Attributes:
-        action: `read`, `write`.
-        measured: percent of requests, once the nodes knew of the fault.
-        measured_before: percent, from the fault until they knew; None if there was no such time.
-        predicted: percent, from the ring, for the keys asked for; None if there is no prediction.
-        requests: how many were counted.
-        tolerance: points that the two may be apart.
+        action: `read` or `write`.
+        measured: once the nodes had detected the fault.
+        measured_before: until they had; None if nothing was sent then.
+        predicted: from the ring, for the keys that were requested.
+        tolerance: the largest allowed difference, in percentage points.
     """
 
     trial: str
@@ -141,10 +135,7 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "
 
     @property
     def holds(self) -> bool:
-        """Whether it is as predicted.
-
-        A busy machine may keep a request or two from an answer. It answers none that cannot be.
-        """
+        """Whether it is as predicted. A busy machine may fail a request or two more."""
         if self.predicted is None:
             return True
         missing = max(self.tolerance, 100 * SPOILED_MAX / self.requests)
@@ -152,14 +143,7 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "
 
 
 class StalenessPoint(msgspec.Struct, frozen=True, kw_only=True):
-    """How often a read, so long after the acknowledgement, showed the write.
-
-    Attributes:
-        after_ms: from the acknowledgement to the read.
-        measured: percent consistent.
-        predicted: percent consistent, by the model.
-        reads: how many were counted.
-    """
+    """The percentage of `reads` that showed a write `after_ms` after its acknowledgement."""
 
     after_ms: float
     measured: float
@@ -175,13 +159,12 @@ class StalenessCurve(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Lanes(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):
-    """Operations around something worth seeing, to be drawn as a bar each, a lane per client.
+    """Requests to draw as bars, with a lane for each client.
 
     Attributes:
-        title: what one sees.
         said: how to read it, step by step.
         operations: indexes into the trial's history.
-        highlight: those that prove it.
+        highlight: those that prove the point.
     """
 
     trial: str
@@ -217,13 +200,16 @@ class Table(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
 
+    @classmethod
+    def of(cls, title: str, said: str, rows: Iterable[Mapping[str, object]]) -> "Table":
+        """From rows that have their cells by the name of the column."""
+        listed = list(rows)
+        cells = tuple(tuple(map(str, row.values())) for row in listed)
+        return cls(title=title, said=said, columns=tuple(listed[0] if listed else ()), rows=cells)
+
 
 class Findings(msgspec.Struct, frozen=True, kw_only=True):
-    """What an experiment concludes from a recording, before it is put together.
-
-    Attributes:
-        observed: what happened, in one sentence with its numbers.
-    """
+    """What an experiment concludes from a recording; `observed` sums it up in words."""
 
     observed: str = ""
     rules: tuple[RuleOutcome, ...] = ()
@@ -245,13 +231,7 @@ def joined(found: Sequence[Findings]) -> Findings:
 
 
 class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
-    """All that a report says of a run.
-
-    Attributes:
-        experiment: its name; `title`, `hypothesis`, `faults`, `must_hold` and `predicted` are its
-            own words.
-        versions: see `recording.Run`.
-    """
+    """All that a report says of a run. The texts are those of the `Experiment`."""
 
     experiment: str
     title: str

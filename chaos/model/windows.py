@@ -41,5 +41,5 @@ def unnoticed(trial: Trial) -> Window | None:
 
 def quiet(trial: Trial) -> Window:
     """Before the first fault; all of a trial without any."""
-    whole = broken(trial)
-    return Window(0.0, trial.head.duration_s if whole is None else whole.from_s)
+    begun_s = (fault.began.from_s for fault in trial.head.faults)
+    return Window(0.0, min(begun_s, default=trial.head.duration_s))

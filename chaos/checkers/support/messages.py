@@ -6,7 +6,7 @@ from typing import Final
 from chaos.model.findings import Breach, RuleOutcome, Verdict
 from chaos.model.recording import Action, Operation, Trial
 
-__all__ = ["Breach", "at", "counted", "listed", "ruled", "told"]
+__all__ = ["Breach", "at", "counted", "listed", "ruled", "stated", "told"]
 
 TOLD_MAX: Final = 3
 """Breaches that the sentence spells out; it counts the rest."""
@@ -55,6 +55,14 @@ def ruled(
         is_safety=is_safety,
         breaches=tuple(breaches),
     )
+
+
+def stated(
+    rule: str, trial: Trial, said: str, *, holds: bool = True, unknown: str = ""
+) -> RuleOutcome:
+    """The outcome of a rule whose one sentence is true whether it `holds` or not."""
+    breaches = [] if holds else [Breach(said)]
+    return ruled(rule, trial, kept=said, breaches=breaches, unknown=[unknown] if unknown else [])
 
 
 def told(operation: Operation, *, timed: bool = True) -> str:

@@ -34,8 +34,8 @@ def test_it_is_broken_while_the_fault_was_wholly_there() -> None:
     assert broken(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(4.2, 9.0)
 
 
-def test_it_is_quiet_until_then() -> None:
-    assert quiet(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(0.0, 4.2)
+def test_it_is_quiet_until_the_lab_begins_to_make_the_fault() -> None:
+    assert quiet(trial(edged((4.0, 4.2), (9.0, 9.3)))) == Window(0.0, 4.0)
 
 
 def test_several_faults_break_it_from_the_first_to_the_last() -> None:

@@ -36,7 +36,7 @@ def test_who_cannot_read_has_tried() -> None:
     sets = told()
     sets.ends(LAST, sets.adds(LAST, "c1", 1, "1"))
     sets.refused(LAST, "c2", 2)
-    assert (found(sets).tried, found(sets).acknowledged_percent) == (2, 50.0)
+    assert (found(sets).tried, len(found(sets).outcome.acknowledged)) == (2, 1)
 
 
 def test_the_loser_of_a_race_is_hidden_by_who_wrote_at_the_same_time() -> None:

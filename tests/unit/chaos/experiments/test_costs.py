@@ -54,7 +54,7 @@ def test_additions_that_are_all_there_are_no_loss() -> None:
     trial = sets(element(1, "x"), element(2, "y"))
     outcome = nothing_lost(trial)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "all 2 acknowledged additions in 1 mode are there in the end"
+    assert outcome.said == "all 2 acknowledged additions are in their sets in the end"
 
 
 def test_a_set_with_siblings_that_lost_an_addition_fails() -> None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from chaos.experiments.flapping import AFTERWARDS, CALM, MODES, Flapping
+from chaos.experiments.flapping import CALM, MODES, Flapping
 from chaos.experiments.half_split import SIDES
 from chaos.model.findings import Findings, Verdict
 from chaos.model.recording import Outcome, Recording
@@ -17,7 +17,7 @@ USUAL = {"peer_dials_total": 8.0, "opinions_changed_total": 4.0, "hints_stored_t
 
 
 def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Recording:
-    """Two cuts of two ways in four seconds and a half; each of five nodes counts so much in it."""
+    """Two cuts of two ways in five seconds; each of five nodes counts so much in it."""
     told = Told(mode=MODES[0])
     for at_s in (2.1, 2.2, 2.3, 3.5, 5.0):
         told.write("w", at=(at_s, at_s + 0.01))
@@ -28,7 +28,6 @@ def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Re
         "modes": MODES,
         "sides": SIDES,
         "faults": (fault("cut", 2.0, 3.0, *ways), fault("cut", 4.5, 6.0, *ways)),
-        "figures": {AFTERWARDS: 6.5},
     }
     grown = {**dict.fromkeys(USUAL, 0.0), **counted}
     told.samples = [
@@ -36,7 +35,7 @@ def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Re
             at_s,
             **{node: {name: USUAL[name] + share * grown[name] for name in USUAL} for node in NODES},
         )
-        for at_s, share in ((1.9, 0), (6.4, 1), (9.0, 50))
+        for at_s, share in ((1.9, 0), (7.0, 1), (9.0, 50))
     ]
     return recording(named(told.trial(), "drop"), experiment="flapping")
 
@@ -49,16 +48,16 @@ def test_what_the_cuts_explain_is_no_storm() -> None:
     findings = concluded(peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0)
     outcome = rule(findings, CALM, "drop")
     assert outcome.verdict is Verdict.PASS
-    assert "15 dials, of 45 at most" in outcome.said
-    assert "10 changes of opinion, of 16 at most" in outcome.said
-    assert "5 hints stored, of 15 at most" in outcome.said
+    assert "15 dials (limit 50)" in outcome.said
+    assert "10 changes between up and down (limit 16)" in outcome.said
+    assert "5 hints stored (limit 15)" in outcome.said
 
 
 @pytest.mark.parametrize(
     ("name", "said"),
     [
         ("peer_dials_total", "500 dials"),
-        ("opinions_changed_total", "500 changes of opinion"),
+        ("opinions_changed_total", "500 changes"),
         ("hints_stored_total", "500 hints stored"),
     ],
 )

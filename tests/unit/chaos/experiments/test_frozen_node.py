@@ -42,7 +42,7 @@ def measured(findings: Findings, label: str) -> float | None:
 def test_a_node_that_everybody_takes_for_up_again_is_taken_in() -> None:
     findings = concluded()
     assert rule(findings, TAKEN_IN).verdict is Verdict.PASS
-    assert measured(findings, "until all took") == pytest.approx(1.0)
+    assert measured(findings, "until all saw") == pytest.approx(1.0)
 
 
 @pytest.mark.parametrize("back_at_s", [None, 25.0])

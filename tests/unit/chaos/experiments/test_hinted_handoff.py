@@ -70,7 +70,7 @@ def test_fewer_hints_than_keys_are_not_as_predicted() -> None:
 def test_hints_that_died_with_their_holder_are_found_out() -> None:
     outcome = rule(concluded(delivered=1.0), SURVIVE)
     assert outcome.verdict is Verdict.FAIL
-    assert "n4 kept 2 hints when it was killed and delivered 1" in outcome.said
+    assert "n4 held 2 hints when it was killed, and delivered 1" in outcome.said
 
 
 def test_a_holder_without_hints_proves_nothing() -> None:
@@ -80,7 +80,7 @@ def test_a_holder_without_hints_proves_nothing() -> None:
 def test_hints_that_wait_for_another_dead_node_are_found_out() -> None:
     outcome = rule(concluded(left=3.0), AT_ONCE)
     assert outcome.verdict is Verdict.FAIL
-    assert "3 hints were not delivered" in outcome.said
+    assert "3 hints undelivered" in outcome.said
 
 
 def test_hints_that_nobody_counted_prove_nothing() -> None:
@@ -90,4 +90,4 @@ def test_hints_that_nobody_counted_prove_nothing() -> None:
 def test_help_by_anti_entropy_makes_it_worthless() -> None:
     outcome = rule(concluded(mended=1.0), ALONE)
     assert outcome.verdict is Verdict.INVALID
-    assert "1 keys by anti-entropy" in outcome.said
+    assert "anti-entropy repaired 1 keys" in outcome.said

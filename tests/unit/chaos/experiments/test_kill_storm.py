@@ -42,7 +42,7 @@ def concluded(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
 def test_the_time_from_start_to_service_is_told() -> None:
     outcome = rule(concluded(back_after_s=1.5), RECOVERS)
     assert outcome.verdict is Verdict.PASS
-    assert "12 times a node was killed" in outcome.said
+    assert "12 kills" in outcome.said
     assert "within 1.5 s" in outcome.said
 
 

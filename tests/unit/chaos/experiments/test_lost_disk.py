@@ -74,13 +74,13 @@ def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
 def test_a_node_that_was_away_differs_in_what_was_written_meanwhile() -> None:
     findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
-    assert "2 keys were moved for 2 that differed" in rule(findings, PROPORTIONAL).said
+    assert "2 keys were copied for 2 that differed" in rule(findings, PROPORTIONAL).said
 
 
 def test_moving_everything_for_few_differences_is_found_out() -> None:
     outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), PROPORTIONAL)
     assert outcome.verdict is Verdict.FAIL
-    assert "10 keys were moved for 2" in outcome.said
+    assert "10 keys were copied for 2" in outcome.said
 
 
 def test_sending_everything_for_few_differences_is_found_out() -> None:
@@ -96,7 +96,7 @@ def test_what_differs_in_nothing_proves_nothing() -> None:
 def test_keys_that_came_another_way_prove_nothing() -> None:
     outcome = rule(concluded(pulled=3.0), PROPORTIONAL)
     assert outcome.verdict is Verdict.INVALID
-    assert "of 10 keys that differed only 3 were moved" in outcome.said
+    assert "of 10 keys only 3 were copied" in outcome.said
 
 
 def test_that_nothing_moves_is_for_the_rule_of_convergence_to_say() -> None:

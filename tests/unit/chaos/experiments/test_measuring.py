@@ -159,7 +159,8 @@ def on_both_sides() -> Cut:
 def test_a_share_on_each_side_is_enough() -> None:
     outcome = everywhere(on_both_sides().trial())
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "17 requests make up 2 shares, of 7 at least"
+    assert "2 groups" in outcome.said
+    assert "at least 7 requests" in outcome.said
 
 
 def test_a_side_that_asked_only_while_all_was_well_proves_nothing() -> None:
@@ -182,4 +183,4 @@ def test_objects_whose_place_is_not_known_prove_nothing() -> None:
     head = msgspec.structs.replace(trial.head, placements=())
     outcome = everywhere(msgspec.structs.replace(trial, head=head))
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == "nothing is predicted for 2 shares of requests"
+    assert outcome.said == "nothing is predicted for 2 groups of requests"

@@ -7,7 +7,7 @@ from chaos.run.judging import AS_PREDICTED, judge
 from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import named, recording
 
-DONE = "of these, done all the same"
+DONE = "of these, stored anyway"
 
 
 def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = False) -> Trial:

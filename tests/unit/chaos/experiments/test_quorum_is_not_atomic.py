@@ -88,7 +88,7 @@ def test_reading_one_replica_may_miss_it() -> None:
     made_up.write("new", key="k2", by="w", at=(2.0, 2.1), after=old)
     made_up.read(old, key="k2", by="r1", at=(2.2, 2.3))
     found = conclude(made_up)
-    assert "With R=1, W=1 1 of 1 read were stale" in found.observed
+    assert "With R=1, W=1, 1 of 1 read were stale" in found.observed
 
 
 def test_reading_all_replicas_is_predicted_to_go_back_never() -> None:

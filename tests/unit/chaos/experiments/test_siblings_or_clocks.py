@@ -57,14 +57,15 @@ def test_clocks_lose_and_siblings_keep() -> None:
 def test_an_addition_that_siblings_lose_is_the_stores_fault() -> None:
     outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), KEPT)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("2 acknowledged additions are gone: 2, by write ")
+    assert len(outcome.breaches) == 2
+    assert "element 2, added by write " in outcome.said
     assert outcome.evidence
 
 
 def test_a_last_write_that_loses_nothing_refutes_the_hypothesis() -> None:
     outcome = rule(concluded(torn(without=LOCKED)), LOST)
     assert outcome.verdict is Verdict.FAIL
-    assert "last write wins, sloppy 2/2, with a perfect lock: none of 3" in outcome.said
+    assert "last write wins, sloppy 2/2, with a perfect lock lost none of 3" in outcome.said
 
 
 def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None:
@@ -74,7 +75,7 @@ def test_where_one_side_added_nothing_during_the_cut_nothing_was_tried() -> None
     findings = concluded(sets)
     assert rule(findings, KEPT).verdict is Verdict.INVALID
     assert rule(findings, LOST).verdict is Verdict.INVALID
-    assert "nothing was added on side B of the cut" in rule(findings, KEPT).said
+    assert "nothing was added on side B of the split" in rule(findings, KEPT).said
 
 
 def test_the_table_counts_as_the_protocol_does() -> None:
@@ -89,7 +90,7 @@ def test_the_table_counts_as_the_protocol_does() -> None:
 
 def test_a_loss_is_drawn_with_the_write_that_hid_it() -> None:
     [lanes] = [one for one in concluded(torn()).lanes if "with a perfect lock" in one.title]
-    assert lanes.title.endswith("lost by the cut")
-    assert "c4 was on side B of the cut and c1 on side A" in lanes.said
+    assert lanes.title.endswith("lost by the split")
+    assert "c4 was on side B and c1 on side A" in lanes.said
     assert "the first read on side A that does not show element 2 any more" in lanes.said
     assert set(lanes.highlight) < set(lanes.operations)

@@ -38,7 +38,7 @@ def told() -> Sets:
 
 
 def turns(sets: Sets, first: str, last: str, *, key: str, last_stays: bool) -> None:
-    """One key that is written by one client and later by another, across the cut."""
+    """One key that is written by one client and later by another, across the split."""
     of = Kept(LAST, "last", key)
     start = sets.adds(of, FAR, 3, "1")
     one = sets.adds(of, first, 12, "1 2", start)
@@ -71,10 +71,9 @@ def test_the_slow_node_loses_what_it_did_not_see_and_wins_over_what_it_saw() -> 
     findings = concluded(sets)
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     assert all(as_predicted(sets).values())
-    assert findings.observed == (
-        "Across the cut 0 of 1 later write through the slow node stayed, and 2 of 2 through the"
-        " others; connected, 1 of 1 through the slow node. Siblings lost 0 of 3 additions."
-    )
+    assert "0 of 1 across the split, through n1 (slow)" in findings.observed
+    assert "1 of 1 connected, through n1 (slow)" in findings.observed
+    assert "all 3 acknowledged additions" in findings.observed
 
 
 def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
@@ -84,9 +83,9 @@ def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
     turns(sets, FAR, NEAR, key="k2", last_stays=False)
     assert as_predicted(sets) == {
         "connected, through n1 (slow)": True,
-        "across the cut, through n1 (slow)": False,
-        "across the cut, through n2 beside it": False,
-        "across the cut, through n3 n4 n5": False,
+        "across the split, through n1 (slow)": False,
+        "across the split, through n2 beside it": False,
+        "across the split, through n3 n4 n5": False,
     }
 
 
@@ -95,7 +94,7 @@ def test_a_write_that_loses_against_what_its_node_had_seen_is_the_stores_fault()
     connected(sets, last_stays=False)
     outcome = rule(concluded(sets), ORDERED)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("1 later writes lost against what their node had seen: write ")
+    assert "lost to the earlier write" in outcome.said
 
 
 def test_nothing_replaced_through_the_slow_node_proves_nothing() -> None:
@@ -115,7 +114,7 @@ def test_a_node_that_is_suspected_for_its_clock_is_named() -> None:
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
     outcome = rule(concluded(sets), TRUSTED)
     assert outcome.verdict is Verdict.FAIL
-    assert "n4 took 4 of 5 for up at 6.0 s" in outcome.said
+    assert "n4 saw only 4 of 5 nodes as up at 6.0 s" in outcome.said
 
 
 def test_who_is_missed_while_it_restarts_or_is_cut_off_is_missed_rightly() -> None:
