@@ -1,4 +1,4 @@
-"""`dynamo chaos`: what an engineer types."""
+"""The commands of `dynamo chaos`."""
 
 import asyncio
 import random
@@ -6,9 +6,9 @@ import shlex
 import signal
 import time
 import traceback
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict, Unpack
 
 import click
 from rich.console import Console
@@ -44,11 +44,7 @@ class _CannotWork(click.ClickException):
 
 
 class _Group(click.Group):
-    """Ends with one sentence where the lab cannot do its work.
-
-    Whatever goes wrong, the status is not that of a verdict: Python's own for a failure is that of
-    FAIL.
-    """
+    """Turns every error into exit status 2, because Python's own status 1 would mean FAIL."""
 
     def invoke(self, context: click.Context) -> object:
         try:
@@ -118,6 +114,21 @@ _bypass = click.option(
 )
 
 
+class _Options(TypedDict):
+    """Of every command that runs clusters."""
+
+    seed: int | None
+    cuts: tuple[str, ...]
+    out: Path
+    node_command: str
+    bypassed: tuple[str, ...]
+    secure: bool
+
+
+def _cluster_options(command: Callable[..., None]) -> Callable[..., None]:
+    return _cut(_out(_node_command(_bypass(_secure(command)))))
+
+
 @main.command("list")
 def list_() -> None:
     """Show all experiments."""
@@ -133,26 +144,14 @@ def list_() -> None:
 @main.command()
 @click.argument("name")
 @_seed
-@_cut
-@_out
-@_node_command
-@_bypass
-@_secure
-def run(
-    name: str,
-    seed: int | None,
-    cuts: tuple[str, ...],
-    out: Path,
-    node_command: str,
-    bypassed: tuple[str, ...],
-    secure: bool,
-) -> None:
+@_cluster_options
+def run(name: str, **options: Unpack[_Options]) -> None:
     """Run the experiment, or set of experiments, called NAME.
 
     NAME may be an experiment's number too, such as E1.
     """
-    usual = SETS[name].cuts if name in SETS else ALL_CUTS
-    _perform(name, named(name), seed, cuts or usual, out, node_command, bypassed, secure)
+    options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
+    _perform(name, named(name), options)
 
 
 @main.command()
@@ -164,22 +163,10 @@ def run(
     multiple=True,
     help="Under which fault, beside none; under all if not given. May be repeated.",
 )
-@_cut
-@_out
-@_node_command
-@_bypass
-@_secure
-def matrix(
-    seed: int | None,
-    faults: tuple[str, ...],
-    cuts: tuple[str, ...],
-    out: Path,
-    node_command: str,
-    bypassed: tuple[str, ...],
-    secure: bool,
-) -> None:
+@_cluster_options
+def matrix(faults: tuple[str, ...], **options: Unpack[_Options]) -> None:
     """Measure every mode under every fault, and draw the CAP map."""
-    _perform("matrix", [Matrix(faults or FAULTS)], seed, cuts, out, node_command, bypassed, secure)
+    _perform("matrix", [Matrix(faults or FAULTS)], options)
 
 
 @main.command()
@@ -191,26 +178,14 @@ def matrix(
     show_default=True,
     help="How long faults are drawn, in rounds of a minute.",
 )
-@_cut
-@_out
-@_node_command
-@_bypass
-@_secure
-def soak(
-    seed: int | None,
-    duration_s: float,
-    cuts: tuple[str, ...],
-    out: Path,
-    node_command: str,
-    bypassed: tuple[str, ...],
-    secure: bool,
-) -> None:
+@_cluster_options
+def soak(duration_s: float, **options: Unpack[_Options]) -> None:
     """Break whatever a seed says.
 
     It is judged at the end, from what it recorded of all rounds. For more than an hour, take
     another seed.
     """
-    _perform("soak", [Soak(duration_s)], seed, cuts, out, node_command, bypassed, secure)
+    _perform("soak", [Soak(duration_s)], options)
 
 
 @main.command()
@@ -275,26 +250,17 @@ def doctor() -> None:
         raise SystemExit(2)
 
 
-def _perform(
-    title: str,
-    experiments: Sequence[Experiment],
-    seed: int | None,
-    cuts: tuple[str, ...],
-    out: Path,
-    node_command: str,
-    bypassed: tuple[str, ...],
-    secure: bool,
-) -> None:
-    if seed is None:
-        seed = random.randrange(_SEED_MAX)
+def _perform(title: str, experiments: Sequence[Experiment], options: _Options) -> None:
+    seed, cuts, secure = options["seed"], options["cuts"], options["secure"]
+    node_command, bypassed = options["node_command"], options["bypassed"]
     stamp = time.strftime("%Y%m%d-%H%M%S")
     order = batch.Batch(
         title=title,
         experiments=experiments,
-        seed=seed,
+        seed=random.randrange(_SEED_MAX) if seed is None else seed,
         cuts=tuple(dict.fromkeys(cuts)) or ALL_CUTS,
         options=_options(cuts, node_command, bypassed, secure),
-        directory=out / f"{stamp}-{title}",
+        directory=options["out"] / f"{stamp}-{title}",
         wiring=Wiring(
             node_command=_program(node_command),
             bypassed=frozenset(map(_link, bypassed)),
@@ -305,7 +271,7 @@ def _perform(
 
 
 async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
-    """Have SIGTERM end it as Ctrl-C does: with all put away."""
+    """Let SIGTERM cancel it like Ctrl-C, so that nodes and proxies are stopped."""
     main = asyncio.current_task()
     assert main is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, main.cancel)

@@ -12,6 +12,9 @@ class Window(NamedTuple):
     from_s: float
     until_s: float
 
+    def holds(self, at_s: float) -> bool:
+        return self.from_s <= at_s < self.until_s
+
     def of(self, trial: Trial) -> Iterator[Operation]:
         """The operations that were sent in it, be they due earlier."""
         return (op for op in trial.operations if self.from_s <= op.invoked_s < self.until_s)

@@ -39,12 +39,7 @@ WRITE: Final = "write"
 
 
 class Asked(NamedTuple):
-    """A request, as far as its fate depends on it.
-
-    Attributes:
-        place: bucket and key of the object.
-        node: who was asked.
-    """
+    """A request's bucket and key, and the node that was asked."""
 
     place: Place
     node: str
@@ -57,14 +52,10 @@ def predicted_percent(
     action: str,
     reaches: Reaches,
 ) -> float | None:
-    """How many percent of these requests can be answered; None if there are none.
+    """The percentage of requests that can be answered; None if there are none.
 
-    Args:
-        asked: requests, and how many there are of each; from `asked_in` or `evenly`.
-        placements: where the objects live. Requests for others are not counted.
-        mode: N, R, W, and whether stand-ins count.
-        action: `read` or `write`.
-        reaches: who reaches whom.
+    `asked` counts each request (see `asked_in`); those without a placement are left out. `action`
+    is `READ` or `WRITE`.
     """
     primaries = {(placement.bucket, placement.key): placement for placement in placements}
     known = {one: count for one, count in asked.items() if one.place in primaries}
@@ -87,9 +78,7 @@ def is_answered(placement: Placement, mode: Mode, action: str, node: str, reache
         return len(_slots(placement, mode, node, reaches)) >= max(mode.r, 1)
     coordinators = [node]
     if node not in placement.primaries:
-        coordinators = [primary for primary in placement.primaries if reaches(node, primary)] or [
-            node
-        ]
+        coordinators = [one for one in placement.primaries if reaches(node, one)] or [node]
     needed = max(mode.w, 1)
     return any(len(_slots(placement, mode, one, reaches)) >= needed for one in coordinators)
 
@@ -106,17 +95,8 @@ def _slots(placement: Placement, mode: Mode, coordinator: str, reaches: Reaches)
 # ---- who reaches whom
 
 
-def within(*sides: Collection[str]) -> Reaches:
-    """Nodes reach those of their own side, itself included; who is on no side serves nobody."""
-    return lambda coordinator, node: any(coordinator in side and node in side for side in sides)
-
-
 def all_but(cut: Collection[tuple[str, str]]) -> Reaches:
-    """Nodes reach all others but those to which a request, or from which its reply, is lost.
-
-    Args:
-        cut: coordinator and node. What is listed one way only is cut one way only.
-    """
+    """All nodes reach each other, except for these pairs of coordinator and node."""
     broken = frozenset(cut)
     return lambda coordinator, node: (coordinator, node) not in broken
 
@@ -127,7 +107,7 @@ def without(nodes: Collection[str]) -> Reaches:
 
 
 def reached(trial: Trial) -> Reaches:
-    """Who reached whom in a trial whose faults lasted together: it follows from what they were."""
+    """Who reached whom in a trial whose faults were all in force together."""
     down, cut = set[str](), set[tuple[str, str]]()
     for fault in trial.head.faults:
         if fault.kind in ("kill", "pause"):
@@ -143,16 +123,9 @@ def reached(trial: Trial) -> Reaches:
 
 
 def asked_in(operations: Iterable[Operation], action: str) -> Counter[Asked]:
-    """What was really asked: the prediction is then for these very requests."""
+    """Counts the requests that were sent, so that the prediction is for exactly these."""
     return Counter(
         Asked(operation.place, operation.node)
         for operation in operations
         if (operation.action is Action.GET) == (action == READ)
     )
-
-
-def evenly(places: Mapping[Place, float], nodes: Collection[str]) -> dict[Asked, float]:
-    """Each object so many times, each time of a node drawn evenly from these."""
-    return {
-        Asked(place, node): count / len(nodes) for place, count in places.items() for node in nodes
-    }

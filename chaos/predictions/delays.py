@@ -1,14 +1,11 @@
-"""How late bytes come on a stream that delays each chunk by a draw of its own, in order. Pure.
+"""The delay on a stream that gives each chunk a random delay but keeps their order. Pure.
 
-A chunk waits for its own delay, drawn evenly from `latency - jitter` to `latency + jitter`, and for
-all before it: nothing overtakes. With chunks that come by chance, `rate_hz` of them, the chance
-that one is at most x late is
+Delays are uniform from `latency - jitter` to `latency + jitter`, with distribution F. If chunks
+arrive at random at `rate_hz`, the chance that one is at most x late is
 
     F(x) exp(-rate * integral of 1 - F(x + s) over s >= 0)
 
-its own draw, times that of no earlier chunk still being under way: one that came s before must have
-drawn more than x + s to hold it up. The more chunks, the nearer all of them come to the largest
-draw; with hardly any it is the draw itself.
+The first factor is its own delay. The second is the chance that no earlier chunk holds it up.
 """
 
 import math

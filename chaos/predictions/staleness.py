@@ -38,14 +38,7 @@ NO_TIME: Final[Seconds] = np.zeros(1)
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Writing:
-    """How a write travels.
-
-    Attributes:
-        there_s: W, of each replica.
-        back_s: A, of each replica.
-        w: acknowledgements that are needed.
-        answer_s: from the quorum until the client has its answer.
-    """
+    """The delays W (`there_s`) and A (`back_s`) of each replica, and from quorum to client."""
 
     there_s: Sequence[Seconds]
     back_s: Sequence[Seconds]
@@ -55,14 +48,7 @@ class Writing:
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Reading:
-    """How a read travels; replicas in the same order as in the write.
-
-    Attributes:
-        there_s: R, of each replica.
-        back_s: S, of each replica.
-        r: answers that are needed.
-        asking_s: from when the client asks until the coordinator does.
-    """
+    """The delays R (`there_s`) and S (`back_s`) of each replica, and from client to coordinator."""
 
     there_s: Sequence[Seconds]
     back_s: Sequence[Seconds]
@@ -71,19 +57,10 @@ class Reading:
 
 
 class Visibility:
-    """How the chance of a consistent read rises with the time since the acknowledgement.
-
-    Attributes:
-        trials: how many were made.
-    """
+    """The chance of a consistent read, by the time since the acknowledgement."""
 
     def __init__(self, visible_after_s: Seconds) -> None:
-        """Made by `visibility`.
-
-        Args:
-            visible_after_s: of each trial, how long after the acknowledgement a read had to be sent
-                at the earliest to be consistent.
-        """
+        """Takes, for each simulated write, the earliest time at which a read saw it."""
         self._visible_after_s = np.sort(visible_after_s)
 
     @property
@@ -98,13 +75,9 @@ class Visibility:
 def visibility(
     writing: Writing, reading: Reading, rng: np.random.Generator, *, trials: int = 20_000
 ) -> Visibility:
-    """Write and read so many times, with delays drawn from the samples.
+    """Simulate writes and reads with delays drawn from the samples.
 
-    Args:
-        writing: how the write travels.
-        reading: how the read travels, maybe from another coordinator.
-        rng: seeded by the caller.
-        trials: 20,000 are within 0.4 points.
+    20,000 trials are within 0.4 percentage points.
     """
     there_s = _drawn(writing.there_s, rng, trials)
     acknowledged_s = np.sort(there_s + _drawn(writing.back_s, rng, trials), axis=0)

@@ -29,13 +29,7 @@ def build(
     directory: Path,
     notes: Mapping[str, Notes] | None = None,
 ) -> Path:
-    """Write them all and tell where the page is.
-
-    Args:
-        recording: the run as it went.
-        judgement: what was concluded from it.
-        directory: the run's; what stood there under these names is replaced.
-        notes: what checkers found of single operations, by the name of the trial.
+    """Write these files into a run's directory, and return the page's path. `notes` are by trial.
 
     Raises:
         RecordingError: the directory cannot be written to.

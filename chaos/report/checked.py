@@ -20,15 +20,7 @@ _SIGNS: Final = {
 
 
 def show_checked(console: Console, name: str, history: History, judged: Judged, level: str) -> None:
-    """Print the verdict for a store of this level, and what it rests on.
-
-    Args:
-        console: where to.
-        name: of the file.
-        history: what it holds.
-        judged: what was found in it.
-        level: one of `LEVELS`.
-    """
+    """Print the verdict on the file `name`, for a store that promises one of `LEVELS`."""
     sign, verdict, colour = _SIGNS[decide(judged, level)]
     title = Text(f"{sign} {verdict} ", style=f"bold {colour}")
     title.append(clean(f"{name}: {_size(history)}"), style="bold")

@@ -1,28 +1,17 @@
 """The judgement for programs: JSON, and JUnit's XML as CI servers read it."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from xml.etree import ElementTree
 
 import msgspec
 
-from chaos.model.findings import Availability, Figure, Judgement, Verdict
+from chaos.model.findings import Availability, Figure, Judgement, RuleOutcome, Verdict
 from chaos.report.words import banner, clean, number
 
 
 def summary_of(judgement: Judgement) -> bytes:
     """The whole judgement as indented JSON."""
     return msgspec.json.format(msgspec.json.encode(judgement), indent=1) + b"\n"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Case:
-    """One test case."""
-
-    name: str
-    trial: str
-    verdict: Verdict
-    said: str
 
 
 def junit_of(judgement: Judgement) -> bytes:
@@ -51,52 +40,40 @@ def junit_of(judgement: Judgement) -> bytes:
     return document + b"\n"
 
 
-def _cases(judgement: Judgement) -> Iterator[_Case]:
+def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
     said = f"{banner(judgement.verdict, found.rules)} {found.observed}"
-    yield _Case(name="verdict", trial="", verdict=judgement.verdict, said=said)
-    for rule in found.rules:
-        yield _Case(name=rule.rule, trial=rule.trial, verdict=rule.verdict, said=rule.said)
+    yield RuleOutcome(rule="verdict", verdict=judgement.verdict, said=said)
+    yield from found.rules
     for figure in found.figures:
         if figure.tolerance is not None and figure.predicted is not None:
-            yield _figure_case(figure)
+            yield _compared(figure.label, figure, figure.unit)
     for one in found.availability:
         if one.predicted is not None:
-            yield _availability_case(one)
+            yield _compared(f"availability of {one.mode}, side {one.side}, {one.action}s", one, "%")
 
 
-def _figure_case(figure: Figure) -> _Case:
-    return _Case(
-        name=figure.label,
-        trial=figure.trial,
-        verdict=Verdict.PASS if figure.holds else Verdict.FAIL,
-        said=f"measured {number(figure.measured, figure.unit)}, predicted"
-        f" {number(figure.predicted, figure.unit)}, may differ by {number(figure.tolerance)}",
+def _compared(name: str, one: Figure | Availability, unit: str) -> RuleOutcome:
+    said = (
+        f"measured {number(one.measured, unit)}, predicted {number(one.predicted, unit)},"
+        f" may differ by {number(one.tolerance)}"
     )
+    verdict = Verdict.PASS if one.holds else Verdict.FAIL
+    return RuleOutcome(rule=name, trial=one.trial, verdict=verdict, said=said)
 
 
-def _availability_case(one: Availability) -> _Case:
-    return _Case(
-        name=f"availability of {one.mode}, side {one.side}, {one.action}s",
-        trial=one.trial,
-        verdict=Verdict.PASS if one.holds else Verdict.FAIL,
-        said=f"measured {number(one.measured, '%')}, predicted {number(one.predicted, '%')},"
-        f" may differ by {number(one.tolerance)}",
-    )
-
-
-def _is_skipped(case: _Case, judgement: Judgement) -> bool:
+def _is_skipped(case: RuleOutcome, judgement: Judgement) -> bool:
     return judgement.verdict is Verdict.INVALID and case.verdict is Verdict.FAIL
 
 
-def _is_failure(case: _Case, judgement: Judgement) -> bool:
+def _is_failure(case: RuleOutcome, judgement: Judgement) -> bool:
     return case.verdict is Verdict.FAIL and not _is_skipped(case, judgement)
 
 
-def _add(suite: ElementTree.Element, case: _Case, judgement: Judgement) -> None:
+def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: Judgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
-        suite, "testcase", classname=clean(place), name=clean(case.name)
+        suite, "testcase", classname=clean(place), name=clean(case.rule)
     )
     if _is_skipped(case, judgement):
         ElementTree.SubElement(element, "skipped", message=clean(case.said))

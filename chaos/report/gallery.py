@@ -1,4 +1,4 @@
-"""Which pictures a run has, and in what order they are looked at."""
+"""Which charts a run has, and in what order."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -19,24 +19,18 @@ from chaos.report.style import Chart
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gallery:
-    """All pictures of a run.
-
-    Attributes:
-        of_run: those that compare modes, or trials.
-        by_trial: the others, by the name of their trial.
-    """
+    """The charts that compare modes or trials, and those of each trial by its name."""
 
     of_run: tuple[Chart, ...]
     by_trial: Mapping[str, tuple[Chart, ...]]
 
     @property
     def charts(self) -> tuple[Chart, ...]:
-        """Every one of them."""
         return (*self.of_run, *(chart for charts in self.by_trial.values() for chart in charts))
 
 
 def gallery_of(recording: Recording, judgement: Judgement, notes: Mapping[str, Notes]) -> Gallery:
-    """What there is to see is drawn; what was not measured is left out."""
+    """Draw every chart for which the run has data."""
     found = judgement.findings
     of_run = (cap_map(found.cap), availability(found.availability), staleness(found.staleness))
     return Gallery(

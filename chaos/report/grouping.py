@@ -1,4 +1,4 @@
-"""Rules as a reader wants them: what broke first, and each rule once, whatever number of trials."""
+"""Groups the outcomes of each rule over all trials, the worst first."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -7,18 +7,13 @@ from typing import Final
 from chaos.checkers.support.messages import counted
 from chaos.model.findings import RuleOutcome, Verdict, overall
 
-_ORDER: Final = (Verdict.INVALID, Verdict.FAIL, Verdict.PASS)
+_ORDER: Final = (Verdict.FAIL, Verdict.INVALID, Verdict.PASS)
+_PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PASS: "Held"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """One rule and all that came of it.
-
-    Attributes:
-        verdict: the worst of them.
-        said: of the first of those with that verdict.
-        outcomes: the worst first.
-    """
+    """A rule with its `outcomes`, the worst first; `verdict` and `said` are of that one."""
 
     name: str
     verdict: Verdict
@@ -38,15 +33,13 @@ def _rule(name: str, outcomes: Sequence[RuleOutcome]) -> Rule:
     said = worst_first[0].said
     if len(outcomes) > 1:
         like_it = [one for one in outcomes if one.verdict is worst_first[0].verdict]
-        where = "all" if len(like_it) == len(outcomes) else f"{len(like_it)} of"
-        said = f"In {where} {counted(len(outcomes), 'trial')}, {_place(worst_first[0])}{said}"
+        first = worst_first[0]
+        count = "all" if len(like_it) == len(outcomes) else f"{len(like_it)} of"
+        where = f"In trial “{first.trial}”: " if first.trial else ""
+        said = f"{_PAST[first.verdict]} in {count} {counted(len(outcomes), 'trial')}. {where}{said}"
     return Rule(
         name=name,
         verdict=overall(outcome.verdict for outcome in outcomes),
         said=said,
         outcomes=tuple(worst_first),
     )
-
-
-def _place(outcome: RuleOutcome) -> str:
-    return f"such as {outcome.trial}: " if outcome.trial else ""

@@ -5,12 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Notes:
-    """Of one trial; a picture leaves out what nobody looked for.
-
-    Attributes:
-        stale: indexes of reads that missed an acknowledged write; None if nobody looked.
-        lost: indexes of acknowledged writes that are gone; None if nobody looked.
-    """
+    """The indexes of a trial's stale reads and lost writes; None if they were not checked."""
 
     stale: frozenset[int] | None = None
     lost: frozenset[int] | None = None

@@ -9,6 +9,7 @@ from markupsafe import Markup
 
 from chaos.checkers.support.messages import counted
 from chaos.model.findings import Figure, Judgement, RuleOutcome, Verdict
+from chaos.model.links import PAST, CutKind
 from chaos.model.recording import Recording, Trial
 from chaos.report.counterexample import counterexamples
 from chaos.report.gallery import Gallery
@@ -23,21 +24,13 @@ _PROBLEMS_MAX = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Picture:
-    """A chart as the page has it."""
-
     chart: Chart
     svg: Markup
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Section:
-    """A trial as the page has it.
-
-    Attributes:
-        opened: whether it is unfolded at first.
-        facts: what was done and counted, by name.
-        rules: what came of the rules here, the worst first.
-    """
+    """A trial on the page; `opened` if it is unfolded at first."""
 
     trial: Trial
     opened: bool
@@ -49,16 +42,14 @@ class _Section:
 
 
 def page_of(recording: Recording, judgement: Judgement, gallery: Gallery) -> str:
-    """All of it; whatever came from outside is escaped."""
+    """The whole page; all text from outside is escaped."""
     found = judgement.findings
     return (
         environment()
         .get_template("page.html.j2")
         .render(
-            css=Markup(files("chaos.report").joinpath("page.css").read_text()),
             judgement=judgement,
             found=found,
-            sign=SIGNS,
             meaning=banner(judgement.verdict, found.rules),
             counterexamples=counterexamples(recording, judgement),
             rules=rules_of(found.rules),
@@ -82,16 +73,19 @@ def environment() -> jinja2.Environment:
         lstrip_blocks=True,
     )
     made.filters.update(number=number, apart=apart)
+    made.globals.update(
+        css=Markup(files("chaos.report").joinpath("page.css").read_text()), sign=SIGNS
+    )
     return made
 
 
 def _is_of_run(figure: Figure, recording: Recording) -> bool:
-    """Whether it stands on top: it speaks of all trials, or there is only one."""
+    """Whether a figure belongs at the top: it covers all trials, or there is only one."""
     return not figure.trial or len(recording.trials) <= 1
 
 
 def _printable(value: object) -> object:
-    """Texts from outside lose what cannot be printed; markup is ours."""
+    """Remove unprintable characters from all text that is not our own markup."""
     return clean(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
@@ -139,7 +133,7 @@ def _facts_of(trial: Trial) -> dict[str, str]:
         "requests": f"{len(trial.operations):,}",
     }
     if head.cut:
-        facts["cut"] = head.cut
+        facts["cut links"] = PAST[CutKind(head.cut)]
     facts |= {f"side {side}": " ".join(nodes) for side, nodes in head.sides.items()}
     if head.hints:
         facts["hints"] = ", ".join(f"{count:,} {name}" for name, count in head.hints.items())

@@ -1,8 +1,7 @@
-"""How every picture looks: one palette, thin axes, words beside what they name.
+"""The common style of all charts.
 
-The palette is Okabe and Ito's, which people who confuse red and green can tell apart; what a colour
-means is said by a word or a shape as well. Ink, paper and the darkest colours become variables of
-the page in the SVG, so that the pictures follow it into the dark (`svg.py`).
+The palette is Okabe and Ito's, which is safe for colour blindness, and a word or shape always backs
+a colour. In the SVG some colours become CSS variables, for the dark theme (`svg.py`).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -65,11 +64,13 @@ FAULT_COLOURS: Final[dict[str, str]] = {
 }
 
 ANSWERED = LinearSegmentedColormap.from_list(
-    "answered", ["#b04a00", "#e08a4a", "#f5cfae", "#e4eef5", "#bcdcef"]
+    "answered", ["#a84500", "#d27d3c", "#e6aa7c", "#e9cfba", "#d9eaf6"]
 )
-"""Of 0 to 100 percent: the darker, the fewer were answered."""
+"""For 0 to 100 percent answered; each step is lighter than the one before."""
 
 _MODE_COLOURS = ("#0072b2", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#d55e00", "#8a8f98")
+
+Point = tuple[float, float]
 
 WIDTH_IN = 10.6
 LEFT_IN = 1.15
@@ -114,19 +115,18 @@ _RULES: Final[dict[str, object]] = {
 
 @contextmanager
 def rules() -> Iterator[None]:
-    """Everything is drawn and saved within this."""
+    """Matplotlib's settings; draw and save every chart inside."""
     with mpl.rc_context(mpl.RcParams(_RULES)):
         yield
 
 
 @dataclass(frozen=True, slots=True)
 class Tips:
-    """What the page says when the pointer rests on a part of a picture."""
+    """The tooltips of a chart's parts."""
 
     by_gid: dict[str, str] = field(default_factory=dict)
 
     def on(self, artist: Artist, said: str) -> None:
-        """Have the page say so of this part."""
         gid = f"tip{len(self.by_gid)}"
         artist.set_gid(gid)
         self.by_gid[gid] = clean(said)
@@ -134,14 +134,7 @@ class Tips:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Chart:
-    """A picture and what it teaches.
-
-    Attributes:
-        name: of its file, and of its place in the page.
-        heading: what one learns from it, in one sentence.
-        said: how to read it, with the numbers that matter.
-        data: the same in numbers, for those who want them exact.
-    """
+    """A chart with its caption; `name` is its file and anchor, `data` the same as a table."""
 
     name: str
     heading: str
@@ -153,19 +146,18 @@ class Chart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeStyle:
-    """The looks of a mode: colour for the quorum, shape for what becomes of conflicts."""
+    """A colour for the quorum, and a shape for the handling of conflicts."""
 
     colour: str
     marker: str
 
     @property
     def sign(self) -> str:
-        """The shape, as a letter."""
         return "◆" if self.marker == "D" else "●"
 
 
 def mode_styles(modes: Iterable[str]) -> dict[str, ModeStyle]:
-    """For each mode by name; a mode and its last-write-wins sister share a colour."""
+    """By the name of the mode. Modes with the same quorum share a colour."""
     names = tuple(dict.fromkeys(modes))
     quorums = tuple(dict.fromkeys(name.removesuffix(" lww") for name in names))
     return {
@@ -178,11 +170,7 @@ def mode_styles(modes: Iterable[str]) -> dict[str, ModeStyle]:
 
 
 class KeyLine(NamedTuple):
-    """A line of a key.
-
-    Attributes:
-        sign: a shape in the colour that it explains; "" if the line explains none.
-    """
+    """A line of a legend; `sign` is a shape in the colour that the text explains."""
 
     text: str
     sign: str = ""
@@ -199,7 +187,13 @@ class Row:
     draw: Callable[[Axes], None]
 
 
-def stacked(rows: Sequence[Row], *, from_s: float, until_s: float, label: str) -> Figure:
+def stacked(
+    rows: Sequence[Row],
+    *,
+    from_s: float,
+    until_s: float,
+    label: str = "seconds since the trial began",
+) -> Figure:
     """The rows from top to bottom, on one axis of time with one label below."""
     height_in = sum(row.height_in + _TITLE_IN for row in rows) + _FOOT_IN
     figure = sheet(height_in)
@@ -239,25 +233,26 @@ def panel(
     return figure.add_axes(box)
 
 
+def write(
+    axes: Axes, text: str, at: Point, offset_pt: Point, relative: str = "", **looks: object
+) -> None:
+    """Text near a point. `relative` names the coordinates, `x` or `y`, that go from 0 to 1."""
+    x, y = ("axes fraction" if axis in relative else "data" for axis in "xy")
+    note = axes.annotate(text, at, xycoords=(x, y), xytext=offset_pt, textcoords="offset points")
+    note.set(**looks)
+
+
 def beside(axes: Axes, lines: Sequence[KeyLine]) -> None:
-    """A key right of the axes, from the top."""
+    """A legend right of the axes."""
     for number, line in enumerate(lines):
         for text, colour, left_pt in ((line.sign, line.colour, 8), (line.text, line.ink, 19)):
+            offset_pt = (left_pt if line.sign else 8, -_KEY_LINE_PT * number)
             if text:
-                axes.annotate(
-                    text,
-                    (1, 1),
-                    xycoords="axes fraction",
-                    xytext=(left_pt if line.sign else 8, -_KEY_LINE_PT * number),
-                    textcoords="offset points",
-                    va="top",
-                    fontsize=8.6,
-                    color=colour,
-                )
+                write(axes, text, (1, 1), offset_pt, "xy", va="top", size=8.6, color=colour)
 
 
 def bare(axes: Axes) -> None:
-    """Neither spines nor ticks."""
+    """Remove spines and ticks."""
     axes.set_xticks([])
     axes.set_yticks([])
     for spine in axes.spines.values():

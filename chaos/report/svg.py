@@ -1,4 +1,4 @@
-"""Pictures as files and as parts of the page."""
+"""Renders charts as PNG files, and as SVG for the page."""
 
 import io
 import re
@@ -13,10 +13,7 @@ from chaos.report.style import THEMED, WIDTH_IN, Chart, rules
 _RASTER_DPI = 150
 _PNG_DPI = 130
 
-_NOTHING_KNOWN: Final[dict[str, None]] = dict.fromkeys(
-    ("Creator", "Date", "Format", "Type"),
-)
-"""No metadata: they hold addresses and the date, and say nothing."""
+_NO_METADATA: Final[dict[str, None]] = dict.fromkeys(("Creator", "Date", "Format", "Type"))
 
 _NAMED = re.compile(r'(\bid="|url\(#|href="#)')
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -24,11 +21,7 @@ _SIZE = re.compile(r'<svg\b[^>]*?viewBox="([^"]+)"[^>]*>', re.DOTALL)
 
 
 def svg_of(chart: Chart) -> str:
-    """An `<svg>` to stand in an HTML page, beside others.
-
-    Its names are its own, its size is left to the page, its ink and paper are the page's, and its
-    texts are texts.
-    """
+    """An inline `<svg>`: its ids are unique in the page, and the page sets its size and colours."""
     drawn = io.StringIO()
     with _quietly():
         chart.figure.savefig(
@@ -36,7 +29,7 @@ def svg_of(chart: Chart) -> str:
             format="svg",
             dpi=_RASTER_DPI,
             facecolor="none",  # the page shows through, with its shadows at the edges
-            metadata=_NOTHING_KNOWN,
+            metadata=_NO_METADATA,
         )
     _, opening, rest = drawn.getvalue().partition("<svg")
     named = _NAMED.sub(rf"\g<1>{chart.name}-", opening + rest)

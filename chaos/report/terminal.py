@@ -1,8 +1,4 @@
-"""The verdict on the terminal: the same words as the page, in 80 columns.
-
-Elsewhere than on a terminal it is plain text without frames, colours or control codes, so that a
-log file reads well.
-"""
+"""The verdict on the terminal, in 80 columns. In a log it is plain text without control codes."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -97,7 +93,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
         yield _heading("Figures")
         yield _figures(figures, several=len(recording.trials) > 1)
     if found.availability:
-        yield _heading("Answered while the fault lasted, % (predicted)")
+        yield _heading("Answered once the fault was detected, % (predicted)")
         yield from _availability(found.availability)
     trials = [trial for trial in recording.trials if load_of(trial)]
     for trial in trials[:_TRIALS_MAX]:
@@ -127,7 +123,7 @@ def _facts(facts: Mapping[str, str]) -> Table:
 def _rules(judgement: Judgement) -> RenderableType:
     rules = rules_of(judgement.findings.rules)
     if not rules:
-        return Text("no rule was looked at", style="dim")
+        return Text("no rule was checked", style="dim")
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
@@ -142,7 +138,7 @@ def _figures(figures: Sequence[Figure], *, several: bool) -> Table:
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     table.add_column("", overflow="fold")
-    for title in ("measured", "predicted", "apart"):
+    for title in ("measured", "predicted", "difference"):
         table.add_column(title, justify="right", no_wrap=True)
     for figure in figures:
         name = f"{figure.label} ({figure.trial})" if figure.trial and several else figure.label
@@ -217,5 +213,5 @@ def _sparklines(trial: Trial) -> Table:
 def _block(share: float | None) -> str:
     if share is None:
         return " "
-    # Only what is whole looks whole.
+    # Rounded down, so that only 100 % gets a full block.
     return _BLOCKS[int(share / 100 * (len(_BLOCKS) - 1))]

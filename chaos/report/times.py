@@ -1,14 +1,16 @@
-"""When things happened in a trial, as the pictures need it: windows, bins, and who took part."""
+"""The time axis of a trial for the charts: windows, bins, sides and modes."""
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from chaos.model.recording import Fault, Operation, Trial
-from chaos.model.windows import noticed
-from chaos.report.words import clean
+from chaos.checkers.support.spans import extent, merged
+from chaos.model.recording import Operation, Trial
+from chaos.model.windows import Window, noticed
+from chaos.report.words import clean, percent
 
 ROAMING = "roaming"
+Span = Window
 
 _PREPARATIONS = frozenset({"preload", "final"})
 _BINS_MAX = 90
@@ -18,41 +20,23 @@ _LEAD_SHARE = 0.03
 
 
 @dataclass(frozen=True, slots=True)
-class Span:
-    """From one instant to another."""
-
-    from_s: float
-    until_s: float
-
-    def holds(self, at_s: float) -> bool:
-        """Whether the instant is within."""
-        return self.from_s <= at_s < self.until_s
-
-
-@dataclass(frozen=True, slots=True)
 class Bins:
-    """Equal pieces of time from zero.
-
-    Attributes:
-        step_s: how long each is.
-        count: how many there are.
-    """
+    """`count` equal intervals of time from zero."""
 
     step_s: float
     count: int
 
     def index(self, at_s: float) -> int:
-        """In which piece the instant lies; what is outside belongs to the nearest."""
+        """The bin of an instant; the nearest, if it is outside."""
         return min(max(int(at_s / self.step_s), 0), self.count - 1)
 
     @property
     def until_s(self) -> float:
-        """Where the last one ends."""
         return self.step_s * self.count
 
 
 def bins_of(duration_s: float, bins_max: int = _BINS_MAX) -> Bins:
-    """So many pieces that each still holds a few requests."""
+    """Bins that are wide enough to hold a few requests each."""
     step_s = next((step for step in _STEPS_S if duration_s / step <= bins_max), _STEPS_S[-1])
     return Bins(step_s, max(1, math.ceil(duration_s / step_s)))
 
@@ -77,54 +61,35 @@ def load_of(trial: Trial) -> tuple[Operation, ...]:
     return tuple(one for one in trial.operations if one.note not in _PREPARATIONS)
 
 
-def span_of(fault: Fault, end_s: float) -> Span:
-    """From before it began until it was over."""
-    return Span(fault.began.from_s, end_s if fault.ended is None else fault.ended.until_s)
-
-
-def fault_spans(trial: Trial) -> tuple[Span, ...]:
+def fault_spans(trial: Trial) -> tuple[Window, ...]:
     """When anything was broken; what overlaps is one."""
     end_s = until_s(trial)
-    return tuple(_joined(span_of(fault, end_s) for fault in trial.head.faults))
-
-
-def _joined(spans: Iterable[Span]) -> Iterator[Span]:
-    current: Span | None = None
-    for span in sorted(spans, key=lambda span: span.from_s):
-        if current is not None and span.from_s <= current.until_s:
-            current = Span(current.from_s, max(current.until_s, span.until_s))
-            continue
-        if current is not None:
-            yield current
-        current = span
-    if current is not None:
-        yield current
+    return tuple(merged(extent(fault, end_s) for fault in trial.head.faults))
 
 
 @dataclass(frozen=True, slots=True)
 class During:
-    """The time in which answers are counted; `said` tells which that is."""
+    """The windows in which answers are counted, and how captions name them."""
 
     said: str
-    spans: tuple[Span, ...]
+    spans: tuple[Window, ...]
 
     def holds(self, at_s: float) -> bool:
-        """Whether the instant is within."""
         return any(span.holds(at_s) for span in self.spans)
 
 
 def during(trial: Trial) -> During:
-    """While the nodes knew of the fault; of several apart, or if that was not noted, all faults."""
+    """From the detection of a single fault until its end; else during all faults."""
     spans, known = fault_spans(trial), noticed(trial)
     if not spans:
-        return During("in the whole trial", (Span(0, until_s(trial)),))
+        return During("in the whole trial", (Window(0, until_s(trial)),))
     if len(spans) == 1 and known is not None and known.from_s < known.until_s:
-        return During("while the fault was known", (Span(known.from_s, known.until_s),))
+        return During("once the fault was detected", (Window(known.from_s, known.until_s),))
     return During("during the fault" if len(spans) == 1 else "during the faults", spans)
 
 
 def sides_of(trial: Trial) -> tuple[str, ...]:
-    """Sides whose clients asked for something, in the order of the cut; "" for all as one."""
+    """Sides whose clients asked for something, in the order of the plan; "" for all as one."""
     seen = {operation.side for operation in load_of(trial)}
     known = [side for side in trial.head.sides if side in seen]
     sides = (*known, *sorted(seen - set(known)))
@@ -132,7 +97,7 @@ def sides_of(trial: Trial) -> tuple[str, ...]:
 
 
 def side_name(trial: Trial, side: str) -> str:
-    """As titles have it: with its nodes, where that says more."""
+    """A side's name for titles, with its nodes."""
     if not side:
         return "all clients"
     if side == ROAMING:
@@ -142,26 +107,24 @@ def side_name(trial: Trial, side: str) -> str:
 
 
 def of_side(operations: Iterable[Operation], side: str) -> tuple[Operation, ...]:
-    """Those of clients there; all of them for ""."""
+    """The requests of a side's clients; all for ""."""
     return tuple(one for one in operations if not side or one.side == side)
 
 
-def answered_percent(operations: Iterable[Operation], span: Span | During) -> float | None:
-    """What share of the requests that were sent in the span was answered; None if none was."""
+def answered_percent(operations: Iterable[Operation], span: Window | During) -> float | None:
+    """The percentage of the requests sent in a span that were answered; None if none was sent."""
     answered = [one.is_answered for one in operations if span.holds(one.invoked_s)]
-    if not answered:
-        return None
-    return 100 * sum(answered) / len(answered)
+    return percent(sum(answered), len(answered))
 
 
 def answered_by_bin(operations: Iterable[Operation], bins: Bins) -> list[float | None]:
-    """The same for each bin."""
+    """The percentage of requests that were answered, for each bin."""
     asked, answered = [0] * bins.count, [0] * bins.count
     for operation in operations:
         index = bins.index(operation.invoked_s)
         asked[index] += 1
         answered[index] += operation.is_answered
-    return [100 * ok / all_ if all_ else None for ok, all_ in zip(answered, asked, strict=True)]
+    return list(map(percent, answered, asked))
 
 
 def modes_of(trial: Trial) -> tuple[str, ...]:

@@ -39,7 +39,7 @@ def short(text: str, letters_max: int) -> str:
 
 
 def number(value: float | None, unit: str = "") -> str:
-    """As many digits as tell something, and the unit."""
+    """A number with as many digits as matter, and its unit."""
     if value is None or not isfinite(value):
         return NOTHING
     digits = 0 if value == int(value) or abs(value) >= 1000 else 1 if abs(value) >= 1 else 2
@@ -47,12 +47,12 @@ def number(value: float | None, unit: str = "") -> str:
 
 
 def percent(part: int, whole: int) -> float | None:
-    """None of nothing."""
+    """None if the whole is 0."""
     return 100 * part / whole if whole else None
 
 
 def apart(figure: Figure) -> str:
-    """By how much it is off the prediction, with its sign."""
+    """The signed difference from the prediction."""
     if figure.measured is None or figure.predicted is None:
         return NOTHING
     difference = figure.measured - figure.predicted

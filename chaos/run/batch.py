@@ -30,9 +30,8 @@ class Batch:
     """What a command asks for.
 
     Attributes:
-        title: what it is called, e.g. `quick`.
-        options: what else has to be typed to repeat it, beside the name and the seed.
-        directory: where it is kept: the run itself, or a directory for each run of a set.
+        options: the options that repeat it, besides name and seed.
+        directory: of the run; a set has a subdirectory for each experiment.
     """
 
     title: str
@@ -71,11 +70,11 @@ async def perform(batch: Batch, console: Console) -> Verdict:
         _require_links(order)
     _make(batch.directory)
     judgements = []
-    async with AsyncExitStack() as put_away:
+    async with AsyncExitStack() as stack:
         bar = Bar(console, expected_s)
-        await put_away.enter_async_context(bar.shown())
+        await stack.enter_async_context(bar.shown())
         bar.say("looking for Toxiproxy")
-        api, version = await put_away.enter_async_context(toxiproxy(batch.directory, bar.say))
+        api, version = await stack.enter_async_context(toxiproxy(batch.directory, bar.say))
         for order in orders:
             bar.of(order.experiment)
             recording = await runner.run(
@@ -99,7 +98,7 @@ def _require_links(order: Order) -> None:
 
 
 def _make(directory: Path) -> None:
-    """Make the directory of a run; nobody else's, and before anything is started."""
+    """Create the run's directory before anything starts; it must be new."""
     try:
         directory.mkdir(parents=True)
     except OSError as error:
@@ -107,12 +106,11 @@ def _make(directory: Path) -> None:
 
 
 def report(directory: Path, console: Console) -> Verdict:
-    """Judge a run again, from its files, and write its report anew.
+    """Judge a run again from its files, and rewrite its report.
 
     Raises:
-        RecordingError: there is no run, its files are broken, or it is of a time when the
-            experiment left something else behind.
-        SettingError: it is of an experiment that this lab does not have.
+        RecordingError: the files are missing or broken, or are not what the experiment records.
+        SettingError: this lab has no such experiment.
     """
     recording = load(directory)
     [experiment] = named(recording.run.experiment)

@@ -1,8 +1,4 @@
-"""Looks whether this machine can run the lab, and gets what is missing.
-
-What it finds is a list of `Probe`s: the packages, the Toxiproxy server and where it comes from,
-free ports, and each way to break a network, tried out.
-"""
+"""Checks that this machine can run the lab: packages, ports, Toxiproxy, and each kind of fault."""
 
 import platform
 import tempfile
@@ -15,9 +11,8 @@ from chaos.errors import LabError, MeshError, ServerMissing
 from chaos.host.packages import MODULES
 from chaos.host.ports import free_base_port, free_ports
 from chaos.model.recording import Probe
-from chaos.toxiproxy.api import Api
-from chaos.toxiproxy.getting import Found, Say, find_or_get
-from chaos.toxiproxy.server import VERSION, ToxiproxyServer
+from chaos.toxiproxy.getting import Found, Say, find_or_get, serving
+from chaos.toxiproxy.server import VERSION
 from dynamo.version import VERSION as STORE_VERSION
 
 _NODES: Final = 5
@@ -25,11 +20,7 @@ _LINKS: Final = 60
 
 
 async def examine(say: Say) -> tuple[Probe, ...]:
-    """Look at everything; where there is no Toxiproxy server, one is got.
-
-    Args:
-        say: told each step of getting it.
-    """
+    """Run all checks. Installs Toxiproxy if it is missing, and reports each step to `say`."""
     return (*_packages(), _ports(), *await _toxiproxy(say))
 
 
@@ -62,13 +53,9 @@ async def _toxiproxy(say: Say) -> tuple[Probe, ...]:
 
 
 async def _tried(found: Found) -> tuple[Probe, ...]:
-    if found.running is not None:
-        async with Api(found.running) as api:
-            return (_server(found, await api.version()), *await prove(api))
-    assert found.binary is not None
     with tempfile.TemporaryDirectory() as directory:
-        async with ToxiproxyServer(found.binary, Path(directory)) as server:
-            return (_server(found, server.version), *await prove(server.api))
+        async with serving(found, Path(directory)) as (api, its_version):
+            return (_server(found, its_version), *await prove(api))
 
 
 def _server(found: Found, its_version: str) -> Probe:

@@ -1,16 +1,15 @@
-"""From a recording to a judgement: the rules of every run, and what its experiment concludes."""
+"""From a recording to a judgement: the rules for every run, and the experiment's own."""
 
 from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
-from chaos.checkers import coverage as met
-from chaos.checkers import lost_writes, reads
+from chaos.checkers import coverage, lost_writes, reads
 from chaos.checkers.last_write_wins import lost_updates
 from chaos.checkers.rules import standard
 from chaos.checkers.staleness import read_checks
-from chaos.checkers.support.messages import counted, listed
+from chaos.checkers.support.messages import counted, listed, stated
 from chaos.experiments.experiment import Experiment
 from chaos.model.arrivals import unlike_plan
 from chaos.model.findings import (
@@ -30,18 +29,18 @@ from chaos.report.notes import Notes
 AS_PREDICTED: Final = "measurements match the predictions"
 SENT: Final = "the planned load was sent"
 TO_THE_END: Final = "the trial ran to its end"
-TRIED: Final = "the trial had its faults and acknowledged writes"
+TRIED: Final = "the trial had the planned faults and acknowledged writes"
 
 
 def judge(experiment: Experiment, recording: Recording) -> Judgement:
-    """Put together what is to be said of a run."""
+    """Check all rules, and collect what the report says."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
         findings = Findings(observed=f"It was cut short, in {short.name}: {short.head.cut_short}.")
     elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
         findings = experiment.conclude(recording)
     else:
-        findings = Findings(observed="What was to be broken was not, so nothing is concluded.")
+        findings = Findings(observed="A planned fault did not happen, so nothing is concluded.")
     always = tuple(
         outcome
         for trial in recording.trials
@@ -54,7 +53,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
     )
     rules = (
         *_tried(experiment, recording),
-        *([met.check(recording.trials, experiment.meets)] if experiment.meets else []),
+        *([coverage.check(recording.trials, experiment.meets)] if experiment.meets else []),
         *always,
         *findings.rules,
         *_predictions(findings),
@@ -87,8 +86,7 @@ def _cuts(recording: Recording) -> str:
 
 
 def _of_reads(recording: Recording) -> tuple[Table, ...]:
-    found = reads.table(recording.trials)
-    return () if found is None else (found,)
+    return tuple(filter(None, [reads.table(recording.trials)]))
 
 
 def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
@@ -96,7 +94,7 @@ def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
 
 
 def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:
-    """Whether the store was put to the test at all: what holds of nothing holds always."""
+    """A trial without faults or writes keeps every rule and proves nothing."""
     if not recording.trials:
         return (RuleOutcome(rule=TRIED, verdict=Verdict.INVALID, said="nothing was recorded"),)
     return tuple(_tried_in(trial, experiment) for trial in recording.trials)
@@ -107,21 +105,16 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     missing = [] if _is_as_meant(trial, experiment) else ["nothing was broken"]
     missing += [] if acked else ["no write was acknowledged"]
     found = f"{counted(acked, 'acknowledged write')} and {counted(len(trial.head.faults), 'fault')}"
-    return RuleOutcome(
-        rule=TRIED,
-        trial=trial.name,
-        verdict=Verdict.INVALID if missing else Verdict.PASS,
-        said=", and ".join(missing) or found,
-    )
+    return stated(TRIED, trial, found, unknown=", and ".join(missing))
 
 
 def _are_kept_back(trial: Trial) -> bool:
-    """Whether the nodes were told to deliver no hints; then these go when they are old."""
+    """Whether hinted handoff was off, so that hints expire."""
     return trial.head.settings.get("hinted_handoff") is False
 
 
 def spoiled(experiment: Experiment, trial: Trial) -> str:
-    """Why a trial is worth repeating: the machine was too busy, and safety was kept; else ""."""
+    """Why a trial should be repeated: the machine was too busy, and no safety rule broke. Or ""."""
     reason = unlike_plan(trial)
     if reason:
         rules = (*standard(trial), *(rule(trial) for rule in experiment.safety))
@@ -131,28 +124,22 @@ def spoiled(experiment: Experiment, trial: Trial) -> str:
 
 
 def to_the_end(trial: Trial) -> RuleOutcome:
-    """Whether the script could be performed; else a node died, or the lab's tools did not work."""
-    if trial.head.cut_short:
-        return RuleOutcome(
-            rule=TO_THE_END, trial=trial.name, verdict=Verdict.FAIL, said=trial.head.cut_short
-        )
-    said = "all that was meant to happen was begun and ended"
-    return RuleOutcome(rule=TO_THE_END, trial=trial.name, verdict=Verdict.PASS, said=said)
+    """A trial is cut short if a node dies or the lab's tools fail."""
+    why = trial.head.cut_short
+    return stated(TO_THE_END, trial, why or "every planned step was done", holds=not why)
 
 
 def all_sent(trial: Trial) -> RuleOutcome:
-    """Whether the lab kept to its plan of arrivals; a load that is not sent proves nothing."""
-    if reason := unlike_plan(trial):
-        return RuleOutcome(rule=SENT, trial=trial.name, verdict=Verdict.INVALID, said=reason)
+    """Whether requests were sent on schedule; load that is not sent proves nothing."""
     late_s = trial.head.figures.get(LATE, 0.0)
     said = f"all {len(trial.operations)} requests were sent, none more than {late_s:.1f} s late"
     if trial.head.repeated:
         said += f"; the trial was repeated because at first {trial.head.repeated}"
-    return RuleOutcome(rule=SENT, trial=trial.name, verdict=Verdict.PASS, said=said)
+    return stated(SENT, trial, said, unknown=unlike_plan(trial))
 
 
 def notes(recording: Recording) -> dict[str, Notes]:
-    """What pictures colour: stale reads and lost writes, by the name of the trial."""
+    """The stale reads and lost writes that charts colour, by trial."""
     return {trial.name: _notes(trial) for trial in recording.trials}
 
 
@@ -196,7 +183,7 @@ def _as_predicted(
         if not row.holds
     ]
     count = len(figures) + len(rows)
-    said = "; ".join(missed) or f"{count} figures are as near to their predictions as they must be"
+    said = "; ".join(missed) or f"all {count} compared figures are within their tolerance"
     verdict = Verdict.FAIL if missed else Verdict.PASS
     return RuleOutcome(rule=AS_PREDICTED, trial=trial, verdict=verdict, said=said)
 

@@ -1,4 +1,4 @@
-"""What a run is doing, for the one who waits: a bar and words, or lines where no bar can be."""
+"""Shows a run's progress: a bar on a terminal, plain lines elsewhere."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,7 +21,7 @@ _TICK_S = 0.2
 
 
 class Bar:
-    """Shows how far the trials of some experiments have come, by how long they usually take."""
+    """Estimates progress from how long the trials usually take."""
 
     def __init__(self, console: Console, expected_s: float) -> None:
         self._console = console
@@ -44,7 +44,7 @@ class Bar:
 
     @asynccontextmanager
     async def shown(self) -> AsyncIterator[None]:
-        """Show it inside."""
+        """Show the bar inside the block."""
         with self._bar:
             self._task = self._bar.add_task("", total=self._total_s, where="", doing="")
             ticking = asyncio.create_task(self._tick())
@@ -58,7 +58,6 @@ class Bar:
         self._title = experiment.name
 
     def begin(self, plan: TrialPlan) -> None:
-        """A trial begins."""
         self._done_s += self._trial_s
         self._trial_s = plan.expected_s
         self._where = f"{self._title} · {plan.title}"
@@ -67,7 +66,6 @@ class Bar:
         self._line(self._where)
 
     def say(self, text: str) -> None:
-        """What is going on now."""
         if self._task is not None:
             self._bar.update(self._task, doing=text)
         self._line(f"  {text}")

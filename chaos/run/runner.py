@@ -24,7 +24,7 @@ from chaos.host.waiting import until
 from chaos.model.recording import Probe, Recording, Run, Trial, TrialHead, save_run, save_trial
 from chaos.toxiproxy.api import Api
 from chaos.trial import cluster as lab
-from chaos.trial import self_checks as distrust
+from chaos.trial import self_checks
 from chaos.trial.plan import TrialPlan
 from chaos.trial.sampling import Sampler
 from chaos.trial.stage import Stage
@@ -56,14 +56,13 @@ class Progress(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """What is to be run.
+    """A run to perform.
 
     Attributes:
-        seed: of everything that the lab draws. What the machine does to the timing of processes is
-            not drawn, so a run with the same seed is alike, not the same.
-        cuts: ways to cut links, for experiments that cut any.
+        seed: of all that the lab draws. Timing is not drawn, so runs with one seed differ a little.
+        cuts: the allowed ways to cut links.
         command: what repeats the run.
-        directory: where it is kept; does not exist yet, or is empty.
+        directory: for the recording; empty or missing.
         wiring: what the run changes about its clusters.
     """
 
@@ -75,25 +74,19 @@ class Order:
     wiring: lab.Wiring
 
     def plans(self) -> tuple[TrialPlan, ...]:
-        """Its trials."""
         return self.experiment.trials(self.cuts, self.seed)
 
 
 async def run(
     order: Order, api: Api, version: str, progress: Progress, *, spoiled: Callable[[Trial], str]
 ) -> Recording:
-    """Perform all trials of an experiment and keep what was recorded.
+    """Perform all trials of an experiment and save the recording.
 
-    Args:
-        order: see there.
-        api: of the Toxiproxy server.
-        version: of that server.
-        progress: told what is going on.
-        spoiled: why a trial says nothing about the store because the machine was too busy, or "".
-            Such a trial is repeated once.
+    `api` and `version` are Toxiproxy's. A trial for which `spoiled` gives a reason is run again,
+    once.
 
     Raises:
-        LabError: the lab could not do its work; takes that were done are kept.
+        LabError: the lab could not do its work; finished trials are kept.
     """
     plans = order.plans()
     head = Run(
@@ -130,20 +123,20 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
     directory = order.directory / plan.name / "nodes"
     directory.parent.mkdir(parents=True, exist_ok=True)
     progress.say("starting the nodes")
-    async with AsyncExitStack() as put_away:
-        probing = await put_away.enter_async_context(_beside(prove(api)))
-        opened = await put_away.enter_async_context(
+    async with AsyncExitStack() as stack:
+        probing = await stack.enter_async_context(_beside(prove(api)))
+        opened = await stack.enter_async_context(
             lab.opened(plan, directory, api=api, clock_s=clock_s, wiring=order.wiring)
         )
         progress.say("cutting all links, to see that nothing leaks")
         heartbeat_s = float(cast("float", {**lab.NODE, **plan.node}["heartbeat_interval_s"]))
         probes = await probing
         if not plan.direct:
-            probes = (*probes, await distrust.leak_test(opened, heartbeat_s))
+            probes = (*probes, await self_checks.leak_test(opened, heartbeat_s))
         history = History(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
-            one.name: await put_away.enter_async_context(
+            one.name: await stack.enter_async_context(
                 LabClient(
                     one.name,
                     one.side,
@@ -216,7 +209,7 @@ def _settings(plan: TrialPlan) -> dict[str, object]:
 
 @asynccontextmanager
 async def _beside(work: Coroutine[None, None, _T]) -> AsyncIterator[asyncio.Task[_T]]:
-    """Something that is done meanwhile; after the block it has ended, if it must by force."""
+    """Run a task during the block, and cancel it at the end."""
     task = asyncio.create_task(work)
     try:
         yield task
@@ -224,17 +217,16 @@ async def _beside(work: Coroutine[None, None, _T]) -> AsyncIterator[asyncio.Task
         task.cancel()
         await asyncio.wait([task])
         if not task.cancelled():
-            task.exception()  # who awaited it has got it; else something worse went wrong before
+            task.exception()  # marks it as retrieved: the block awaited it, or failed earlier
 
 
 async def _performed(experiment: Experiment, stage: Stage, probes: Sequence[Probe]) -> str:
-    """Perform a trial; why it was cut short, "" if it was not.
+    """Perform a trial, and return why it was cut short; "" if it was not.
 
-    What a script cannot do without a node that ended by itself is the store's failure, and what it
-    cannot do with tools that do not work is known to be the lab's; both are to be recorded.
+    A dead node is the store's failure, and a failed probe is the lab's; both are recorded.
 
     Raises:
-        LabError: the script cannot be performed, and nobody knows why.
+        LabError: the trial failed for another reason.
     """
     nodes = stage.lab.nodes
     try:
@@ -254,7 +246,7 @@ async def _performed(experiment: Experiment, stage: Stage, probes: Sequence[Prob
 
 
 async def _died(stage: Stage) -> list[str]:
-    """Who ended by itself, with its last words; started again, if possible, to see what is left."""
+    """The nodes that exited by themselves. They are restarted, so that their data can be read."""
     died = _dead(stage.lab.nodes)
     if died:
         stage.say("; ".join(died))
@@ -288,18 +280,18 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
 
 
 def _problems(nodes: Path) -> list[str]:
-    """Lines of the nodes' logs that tell of something nobody caught; data and secrets go."""
+    """The errors in the nodes' logs. Also removes the nodes' data and secrets."""
     found: list[str] = []
     remove_secrets(nodes)
     for node in sorted(path for path in nodes.iterdir() if path.is_dir()):
         for log in sorted(node.glob("log*")):
-            few = islice(_telling(log), _PROBLEMS_MAX - len(found))
+            few = islice(_error_lines(log), _PROBLEMS_MAX - len(found))
             found += [f"{node.name}: {line}" for line in few]
         shutil.rmtree(node / "data", ignore_errors=True)
     return found
 
 
-def _telling(log: Path) -> Iterator[str]:
+def _error_lines(log: Path) -> Iterator[str]:
     with log.open(errors="replace") as lines:
         for line in lines:
             if any(mark in line for mark in _CRASH) or _level(line) in ("error", "critical"):

@@ -1,10 +1,8 @@
-"""Toxiproxy's HTTP interface, asynchronous, with a deadline and a checked answer for every call.
+"""An asynchronous client of Toxiproxy, with a deadline and a checked answer for every call.
 
-The requests are made by `toxiproxy-python`. Used as it is, it waits for ever for a server that
-hangs, takes a reply of 500 for success (and dies of a KeyError later), keeps stale copies of what
-the server knows, cannot change a toxic, asks the environment's HTTP proxy for the way to this
-machine, and keeps the server's address in its class, so that there is one server per process. Here
-each `Api` has a class, and with it a server, of its own.
+It wraps `toxiproxy-python`, which by itself has no timeout, takes a 500 for success, caches stale
+state, cannot change a toxic, and uses the environment's HTTP proxy. That library keeps the server's
+address in a class, so each `Api` makes its own subclass.
 """
 
 import asyncio
@@ -12,7 +10,6 @@ import re
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from types import TracebackType
 from typing import Final, NamedTuple, Protocol, Self, TypeVar, cast
 
 import msgspec
@@ -34,7 +31,7 @@ from chaos.model.links import (
 from dynamo.core.ids import Address
 
 CALL_S_MAX: Final = 15.0
-"""A call that removes a toxic whose bytes nobody takes any more needs 10 s, and succeeds."""
+"""Removing a toxic takes 10 s if its peer has stopped reading, and then succeeds."""
 
 _THREADS_MAX: Final = 8
 
@@ -58,7 +55,7 @@ class ProxySpec(NamedTuple):
 
 
 class ProxyState(NamedTuple):
-    """A proxy as the server has it."""
+    """A proxy as the server reports it."""
 
     spec: ProxySpec
     state: LinkState
@@ -93,13 +90,9 @@ class _Response(Protocol):
 
 
 class Api:
-    """One Toxiproxy server. Closing it leaves the server as it is.
+    """A client of the Toxiproxy server at `address`. Closing it leaves the server running.
 
-    Every method raises `MeshError` if the server cannot be reached, does not answer in time, or
-    refuses, with its own words.
-
-    Attributes:
-        address: where it listens.
+    Every method raises `MeshError` if the server is unreachable, too slow, or refuses.
     """
 
     def __init__(self, address: Address, *, call_s_max: float = CALL_S_MAX) -> None:
@@ -109,18 +102,13 @@ class Api:
             "type[APIConsumer]",
             type("Consumer", (APIConsumer,), {"host": address.host, "port": address.port}),
         )
-        # Of its own: one that hangs must not take the threads that resolve names for everybody.
+        # Its own pool, so that a hanging call cannot block the threads that resolve names.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="toxiproxy")
 
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:

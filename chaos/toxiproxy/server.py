@@ -1,4 +1,4 @@
-"""A Toxiproxy server as a process of ours: started on a free port, ended with us."""
+"""Runs a Toxiproxy server as a child process, on a free port."""
 
 import asyncio
 import json
@@ -8,7 +8,6 @@ import re
 import secrets
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 from chaos.errors import MeshError
@@ -25,9 +24,8 @@ _STOP_S_MAX: Final = 5.0
 _LOOK_S: Final = 0.01
 _LOOK_CALL_S_MAX: Final = 1.0
 
-# The shell becomes the server, so that its end is the server's. Beside it stays a reader of a pipe
-# that breaks when we close it or die, however that comes about. When the server ends by itself the
-# pipe is closed at once, before anybody else can have its process id.
+# The shell execs the server. A subshell kills it when our pipe closes, so it ends even if we are
+# killed. If the server exits first, the pipe is closed at once, before its process id is reused.
 _TIED: Final = 'exec 3<&0; (read _ <&3; kill -9 $$ 2>&-) & exec "$@" 3<&- </dev/null'
 
 _MODULE: Final = re.compile(rb"mod\tgithub\.com/Shopify/toxiproxy/v2\tv([0-9][^\t\n]*)")
@@ -36,11 +34,7 @@ _MODULE: Final = re.compile(rb"mod\tgithub\.com/Shopify/toxiproxy/v2\tv([0-9][^\
 class ToxiproxyServer:
     """A running server: `async with ToxiproxyServer(binary, directory) as server`.
 
-    Attributes:
-        binary: what is run.
-        api: how to speak to it; only inside.
-        version: what it is; "" before the start.
-        log_path: what it says. A file, since it would hang once a pipe is full that nobody reads.
+    `api` and `version` are set inside the block. It logs to a file, because a full pipe blocks it.
     """
 
     api: Api
@@ -72,12 +66,7 @@ class ToxiproxyServer:
         self.api = Api(self.api.address)
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._end()
 
     async def _spawn(self, port: int, mark: str) -> asyncio.subprocess.Process:
@@ -101,7 +90,7 @@ class ToxiproxyServer:
     async def _until_ready(self, mark: str) -> None:
         try:
             async with asyncio.timeout(READY_S_MAX):
-                # Its mark: another may have taken the port, and a server without one lives on.
+                # The marker proxy shows that this is our server and not another on the same port.
                 while not await self._answers(mark):
                     if self.pid is None:
                         raise MeshError(f"{self.binary} did not start: {self._last_words()}")

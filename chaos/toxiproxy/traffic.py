@@ -32,13 +32,7 @@ _ANSWER_S_MAX: Final = 1.0
 
 
 class Connection(NamedTuple):
-    """An open connection, seen from the end that listened.
-
-    Attributes:
-        port: where it came in.
-        peer_port: the port of the other end.
-        sent_bytes: what it sent and the other end has got.
-    """
+    """An accepted connection: its port, the peer's, and the bytes that the peer acknowledged."""
 
     port: int
     peer_port: int
@@ -58,11 +52,9 @@ class Carried:
         self._totals: dict[int, int] = {}
 
     def update(self, opened: Iterable[Connection], ended: Mapping[int, int]) -> dict[int, int]:
-        """The bytes that each port has sent so far. They never shrink.
+        """The bytes that each port has sent so far, which never decrease.
 
-        Args:
-            opened: the connections that are open now.
-            ended: what Toxiproxy counts for ended connections, by port; each port is in it.
+        `ended` has Toxiproxy's count for the ended connections of every port.
         """
         now = {(one.port, one.peer_port): one.sent_bytes for one in opened}
         for (port, peer_port), sent_bytes in self._open.items():

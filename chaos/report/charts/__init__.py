@@ -1,1 +1,1 @@
-"""One file for each kind of picture; each trials a recording or findings and gives a `Chart`."""
+"""One file for each kind of chart; each turns a recording or findings into a `Chart`."""

@@ -1,4 +1,4 @@
-"""What share of requests was answered, mode by mode and side by side, over what was predicted."""
+"""The percentage of requests answered in each mode and on each side, with the prediction."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,6 @@ from chaos.model.findings import Availability, Table
 from chaos.report.style import (
     ANSWERED,
     FAIL,
-    INK,
     MUTED,
     WIDTH_IN,
     Chart,
@@ -18,6 +17,7 @@ from chaos.report.style import (
     bare,
     panel,
     sheet,
+    write,
 )
 from chaos.report.words import NOTHING, number
 
@@ -26,9 +26,9 @@ _NAMES_IN = 1.35
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
 _COLUMN_IN = 0.70
-_DARK = 55.0
+_DARK_PERCENT = 15.0
 _SEEN = 0.05
-"""Points of percent; less is no difference in what a cell shows."""
+"""Percentage points; a smaller difference is lost in rounding."""
 
 
 def availability(found: Sequence[Availability]) -> Chart | None:
@@ -55,10 +55,10 @@ def availability(found: Sequence[Availability]) -> Chart | None:
             left_in += width_in
     return Chart(
         name="availability",
-        heading="Who was answered during the fault: measured and predicted",
+        heading="Requests answered during the fault: measured and predicted",
         said=f"{_in_words(found)} Each cell is the percentage of requests that were answered, and"
-        " below it what the ring predicts for the keys that were asked for. Darker cells: fewer"
-        " answers. Counted from when the nodes knew of the fault.",
+        " below it what follows from where their keys are stored. Darker cells: fewer answers."
+        " Counted from when the nodes had detected the fault.",
         figure=figure,
         tips=tips,
         data=_table(found),
@@ -72,9 +72,7 @@ def _in_words(found: Sequence[Availability]) -> str:
     off = [one for one in predicted if not one.holds]
     widest = max(abs(one.measured - (one.predicted or 0)) for one in predicted)
     if off:
-        return (
-            f"{len(off)} of {len(predicted)} cells differ too much from the prediction (framed, ✘)."
-        )
+        return f"{len(off)} of {len(predicted)} cells miss their prediction (framed, ✘)."
     furthest = f", within {number(widest)} points" if widest >= _SEEN else ""
     return f"All {len(predicted)} cells are as predicted{furthest}."
 
@@ -117,28 +115,13 @@ def _draw(
     axes.set_xlim(0, len(columns))
     axes.set_ylim(len(modes), 0)
     for cell in cells:
-        _draw_cell(
-            axes, cell, columns.index((cell.side, cell.action)), modes.index(cell.mode), tips
-        )
+        column = columns.index((cell.side, cell.action))
+        _draw_cell(axes, cell, column, modes.index(cell.mode), tips)
     for column, (side, action) in enumerate(columns):
         place = (column + 0.5, 0)
-        _write(axes, f"{side}\n{action}s", place, (0, 4), va="bottom", color=MUTED)
-    if named:
-        for row, mode in enumerate(modes):
-            _write(axes, mode, (0, row + 0.5), (-8, 0), ha="right")
-
-
-def _write(
-    axes: Axes,
-    text: str,
-    at: tuple[float, float],
-    offset_pt: tuple[float, float],
-    *,
-    ha: str = "center",
-    va: str = "center",
-    color: str = INK,
-) -> None:
-    axes.annotate(text, at, xytext=offset_pt, textcoords="offset points", ha=ha, va=va, color=color)
+        write(axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=MUTED)
+    for row, mode in enumerate(modes if named else ()):
+        write(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
 
 
 def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tips) -> None:
@@ -154,20 +137,12 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tips
     axes.add_patch(box)
     tips.on(box, _in_full(cell))
     # Cells keep their colours in the dark, so their texts must, too.
-    colour = "#ffffff" if cell.measured < 100 - _DARK - 15 else "#10161d"
-    sign = " ✘" if off else ""
-    _write(axes, f"{number(cell.measured)}{sign}", (column + 0.5, row + 0.5), (0, 4), color=colour)
+    colour = "#ffffff" if cell.measured < _DARK_PERCENT else "#10161d"
+    above = f"{number(cell.measured)}{' ✘' * off}"
     below = NOTHING if cell.predicted is None else f"pred. {number(cell.predicted)}"
-    axes.annotate(
-        below,
-        (column + 0.5, row + 0.5),
-        xytext=(0, -6.5),
-        textcoords="offset points",
-        ha="center",
-        va="center",
-        fontsize=7.6,
-        color=colour,
-    )
+    for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
+        place = (column + 0.5, row + 0.5)
+        write(axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour)
 
 
 def _in_full(cell: Availability) -> str:
@@ -176,37 +151,23 @@ def _in_full(cell: Availability) -> str:
         f" {counted(cell.requests, 'request')}, predicted {number(cell.predicted, '%')}"
     )
     if cell.measured_before is not None:
-        text += f"; before the nodes knew: {number(cell.measured_before, '%')}"
+        text += f"; before detection: {number(cell.measured_before, '%')}"
     return text
 
 
 def _table(found: Sequence[Availability]) -> Table:
-    return Table(
-        title="Availability",
-        said="",
-        columns=(
-            "trial",
-            "mode",
-            "side",
-            "action",
-            "measured %",
-            "predicted %",
-            "may differ by",
-            "requests",
-            "before the nodes knew %",
-        ),
-        rows=tuple(
-            (
-                one.trial,
-                one.mode,
-                one.side,
-                f"{one.action}s",
-                f"{one.measured:.1f}{'' if one.holds else ' ✘'}",
-                NOTHING if one.predicted is None else f"{one.predicted:.1f}",
-                NOTHING if one.predicted is None else number(one.tolerance),
-                f"{one.requests:,}",
-                NOTHING if one.measured_before is None else f"{one.measured_before:.1f}",
-            )
-            for one in found
-        ),
+    rows = (
+        {
+            "trial": one.trial,
+            "mode": one.mode,
+            "side": one.side,
+            "action": f"{one.action}s",
+            "measured %": f"{one.measured:.1f}{'' if one.holds else ' ✘'}",
+            "predicted %": number(one.predicted),
+            "may differ by": NOTHING if one.predicted is None else number(one.tolerance),
+            "requests": f"{one.requests:,}",
+            "before detection %": number(one.measured_before),
+        }
+        for one in found
     )
+    return Table.of("Availability", "", rows)

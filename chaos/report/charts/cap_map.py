@@ -13,7 +13,7 @@ from matplotlib.lines import Line2D
 
 from chaos.checkers.support.messages import counted
 from chaos.model.findings import CapDot, Table
-from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet
+from chaos.report.style import INK, LINE, LOST, MUTED, OK, PAPER, Chart, Tips, panel, sheet, write
 from chaos.report.words import clean, number
 
 QUIET: Final = "none"
@@ -43,7 +43,7 @@ _COSTS: Final = (
     _Cost(
         lambda dot: dot.unavailable,
         "Requests without an answer",
-        "once the nodes knew of the fault",
+        "once the fault was detected",
         "left the most requests without an answer",
     ),
     _Cost(
@@ -148,7 +148,7 @@ def _columns(figure: Figure, top_in: float, quorums: Sequence[str]) -> list[Axes
             figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=_COLUMN_IN
         )
         axes.set_title(cost.heading, pad=17)
-        _write(axes, cost.meaning, 0, 5)
+        write(axes, cost.meaning, (0, 1), (0, 5), "xy", size=8.6, color=MUTED)
         axes.set_xlabel("← less is better", loc="left", labelpad=3)
         axes.set_xlim(-2, _PERCENT_MAX)
         axes.set_xticks([])
@@ -161,31 +161,8 @@ def _columns(figure: Figure, top_in: float, quorums: Sequence[str]) -> list[Axes
 
 
 def _name(axes: Axes, fault: str) -> None:
-    _write(axes, fault, -62, 37, size=11.5, color=INK, weight="bold")
-    _write(axes, "R/W", -38, 5)
-
-
-def _write(
-    axes: Axes,
-    text: str,
-    right_pt: float,
-    up_pt: float,
-    *,
-    size: float = 8.6,
-    color: str = MUTED,
-    weight: str = "normal",
-) -> None:
-    """So far from the top left corner of the axes."""
-    axes.annotate(
-        text,
-        (0, 1),
-        xycoords="axes fraction",
-        xytext=(right_pt, up_pt),
-        textcoords="offset points",
-        fontsize=size,
-        color=color,
-        fontweight=weight,
-    )
+    write(axes, fault, (0, 1), (-62, 37), "xy", size=11.5, weight="bold")
+    write(axes, "R/W", (0, 1), (-38, 5), "xy", size=8.6, color=MUTED)
 
 
 def _explain_marks(axes: Axes, rows: int) -> None:
@@ -215,15 +192,8 @@ def _draw(axes: Axes, dot: CapDot, row: int, here: float, before: float, tips: T
     axes.plot([before, here], [y, y], color=mark.colour, linewidth=1.2, alpha=0.6)
     axes.plot(before, y, mark.shape, markersize=3.5, markerfacecolor=PAPER, color=mark.colour)
     tips.on(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _in_full(dot))
-    axes.annotate(
-        _percent(here),
-        (max(here, before), y),
-        xytext=(6, 0),
-        textcoords="offset points",
-        va="center_baseline",
-        fontsize=7.6,
-        color=INK if here else MUTED,
-    )
+    at, ink = (max(here, before), y), INK if here else MUTED
+    write(axes, _percent(here), at, (6, 0), va="center_baseline", size=7.6, color=ink)
 
 
 def _in_full(dot: CapDot) -> str:
@@ -235,19 +205,15 @@ def _in_full(dot: CapDot) -> str:
 
 
 def _table(dots: Sequence[CapDot]) -> Table:
-    return Table(
-        title="The CAP map",
-        said="",
-        columns=("fault", "mode", "unanswered %", "stale reads %", "lost additions %", "requests"),
-        rows=tuple(
-            (
-                dot.fault,
-                dot.mode,
-                f"{dot.unavailable:.1f}",
-                f"{dot.stale:.2f}",
-                f"{dot.lost:.2f}",
-                f"{dot.requests:,}",
-            )
-            for dot in dots
-        ),
+    rows = (
+        {
+            "fault": dot.fault,
+            "mode": dot.mode,
+            "unanswered %": f"{dot.unavailable:.1f}",
+            "stale reads %": f"{dot.stale:.2f}",
+            "lost additions %": f"{dot.lost:.2f}",
+            "requests": f"{dot.requests:,}",
+        }
+        for dot in dots
     )
+    return Table.of("The CAP map", "", rows)

@@ -1,4 +1,4 @@
-"""How replicas became equal again once the last fault was over, without a read."""
+"""How replicas became equal again after the last fault."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -6,6 +6,7 @@ from typing import Final
 
 from matplotlib.axes import Axes
 
+from chaos.checkers.support.counters import hints_held
 from chaos.model.findings import Table
 from chaos.model.recording import Sample, Trial
 from chaos.report.style import (
@@ -18,6 +19,7 @@ from chaos.report.style import (
     beside,
     panel,
     sheet,
+    write,
 )
 from chaos.report.times import load_of, until_s
 from chaos.report.words import number
@@ -43,7 +45,7 @@ class _Curve:
 
 
 def convergence(trial: Trial) -> Chart | None:
-    """None if there was nothing to repair after the faults, or nobody looked."""
+    """None if there was nothing to repair after the faults, or no sample."""
     over_s = trial.head.mark_s("healed")
     looks = [sample for sample in trial.samples if sample.divergent is not None]
     if over_s is None or not any(sample.at_s >= over_s for sample in looks):
@@ -77,7 +79,7 @@ def _curves(trial: Trial, over_s: float, looks: Sequence[Sample]) -> tuple[_Curv
     return (
         _Curve(
             name="keys that differ",
-            meaning="A key differs while its primaries do not all hold the same.",
+            meaning="A key differs while its primaries are not equal; only a sample is watched.",
             colour=LOST,
             points=since((one.at_s, one.divergent or 0) for one in looks),
         ),
@@ -85,7 +87,7 @@ def _curves(trial: Trial, over_s: float, looks: Sequence[Sample]) -> tuple[_Curv
             name="hints held",
             meaning="A hint is a write that a stand-in keeps for a node until it is back.",
             colour=OK,
-            points=since((one.at_s, _hints(one)) for one in trial.samples),
+            points=since((one.at_s, hints_held(one)) for one in trial.samples),
         ),
     )
 
@@ -103,12 +105,15 @@ def _moments(trial: Trial, over_s: float) -> dict[str, float]:
 def _in_words(trial: Trial, over_s: float) -> str:
     moments, most_s = _moments(trial, over_s), number(trial.head.convergence_s_max, "s")
     if _EQUAL not in moments:
-        return f"Replicas were not all equal, or hints were left, after the {most_s} they have."
+        return f"Replicas were not all equal, or hints were left, after the limit of {most_s}."
     equal_s = moments[_EQUAL]
     after = f"{number(equal_s, 's')} after the fault was over"
     if _ASKED in moments:
         after += f" and {number(equal_s - moments[_ASKED], 's')} after the last request"
-    return f"All replicas were equal and no hint was left {after}; {most_s} are allowed."
+    return (
+        f"All replicas were equal and no hint was left {after}. The limit is {most_s} after faults"
+        " and load have ended."
+    )
 
 
 def _draw(axes: Axes, trial: Trial, over_s: float, curves: Sequence[_Curve], tips: Tips) -> None:
@@ -133,35 +138,19 @@ def _draw(axes: Axes, trial: Trial, over_s: float, curves: Sequence[_Curve], tip
 def _mark(axes: Axes, at_s: float, said: str, *, ha: str = "left", up_pt: float = 2) -> None:
     """A line at a moment; its name begins or ends there."""
     axes.axvline(at_s, color=MUTED, linewidth=0.8, linestyle=(0, (3, 2)))
-    axes.annotate(
-        said,
-        (at_s, 1),
-        xycoords=("data", "axes fraction"),
-        xytext=(3 if ha == "right" else -3, up_pt),
-        textcoords="offset points",
-        ha=ha,
-        color=MUTED,
-        fontsize=8,
-    )
-
-
-def _hints(sample: Sample) -> float:
-    return sum(figures.get("hints_held", 0) for figures in sample.nodes.values())
+    offset_pt = (3 if ha == "right" else -3, up_pt)
+    write(axes, said, (at_s, 1), offset_pt, "y", ha=ha, color=MUTED, size=8)
 
 
 def _table(looks: Sequence[Sample], over_s: float) -> Table:
-    return Table(
-        title="Keys that differ",
-        said="",
-        columns=("seconds after the fault", "keys that differ", "of watched", "hints held"),
-        rows=tuple(
-            (
-                f"{one.at_s - over_s:.2f}",
-                f"{one.divergent:,}",
-                f"{one.watched:,}",
-                number(_hints(one)),
-            )
-            for one in looks
-            if one.at_s >= over_s - _BEFORE_S
-        ),
+    rows = (
+        {
+            "seconds after the fault": f"{one.at_s - over_s:.2f}",
+            "keys that differ": one.divergent,
+            "of watched": one.watched,
+            "hints held": number(hints_held(one)),
+        }
+        for one in looks
+        if one.at_s >= over_s - _BEFORE_S
     )
+    return Table.of("Keys that differ", "", rows)

@@ -4,11 +4,11 @@ What matters is what was over before what began, so time is stretched where much
 shortened where nothing does: the order is exact, and every label has room.
 """
 
-from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
 
+import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.patches import FancyBboxPatch, Rectangle
 
@@ -27,6 +27,7 @@ from chaos.report.style import (
     bare,
     panel,
     sheet,
+    write,
 )
 from chaos.report.times import fault_spans
 from chaos.report.words import clean, short
@@ -40,26 +41,18 @@ _LETTER_IN = 0.071
 _VALUE_LETTERS_MAX = 16
 _VALUES_MAX = 3
 _GAP_SHARES = (0.4, 3.0)
-"""How short and how long a piece of time may become, measured by the one in the middle."""
+"""The least and greatest width of a gap between instants, relative to the median gap."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Clock:
-    """Instants, and where they are drawn, between 0 and 1; both rise."""
+    """Maps instants to rising places between 0 and 1."""
 
     instants_s: tuple[float, ...]
     places: tuple[float, ...]
 
     def place(self, at_s: float) -> float:
-        """Where an instant is drawn, be it within or without."""
-        after = bisect_right(self.instants_s, at_s)
-        if after == 0:
-            return 0.0
-        if after == len(self.instants_s):
-            return 1.0
-        begin_s, end_s = self.instants_s[after - 1], self.instants_s[after]
-        begin, end = self.places[after - 1], self.places[after]
-        return begin + (end - begin) * (at_s - begin_s) / (end_s - begin_s)
+        return float(np.interp(at_s, self.instants_s, self.places, left=0.0, right=1.0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,9 +98,7 @@ def _clock_of(operations: Sequence[Operation]) -> _Clock:
     middle_s = sorted(gaps_s)[len(gaps_s) // 2]
     least, most = _GAP_SHARES
     steps = [min(most, max(least, gap_s / middle_s)) for gap_s in gaps_s]
-    places, total = [0.0], sum(steps)
-    for step in steps:
-        places.append(places[-1] + step / total)
+    places = accumulate((step / sum(steps) for step in steps), initial=0.0)
     return _Clock(tuple(instants_s), tuple(places))
 
 
@@ -136,7 +127,7 @@ def _placed(
 
 
 def label_of(operation: Operation) -> str:
-    """What was asked and what came of it, in a few letters."""
+    """A short label: the request and its outcome."""
     if operation.action is Action.GET:
         text = f"read {_values(operation.shown)}"
     elif operation.action is Action.DELETE:
@@ -151,7 +142,7 @@ def label_of(operation: Operation) -> str:
 
 
 def value_name(text: str) -> str:
-    """Short, and enough to know it again: its writer and the number of the write."""
+    """A short name for a value: its client and the number of the write."""
     value = named(text)
     if value is None:
         return short(clean(text), _VALUE_LETTERS_MAX)
@@ -243,7 +234,7 @@ def _in_full(operation: Operation) -> str:
 
 
 def _draw_contexts(axes: Axes, bars: Sequence[_Bar], tops: Sequence[int], clock: _Clock) -> None:
-    """From whom a write knew what it replaced: a thin line from there."""
+    """An arrow from the answer whose context a write sent along."""
     places = {bar.operation.index: bar for bar in bars}
     for bar in bars:
         source = places.get(bar.operation.based_on if bar.operation.based_on is not None else -1)
@@ -271,20 +262,12 @@ def _name_lanes(
 ) -> None:
     names = {bar.lane: bar.operation for bar in bars}
     for lane, operation in names.items():
-        side = f"\n{operation.side}" if operation.side else ""
-        axes.annotate(
-            f"{clean(operation.client)}{clean(side) and chr(10) + clean(side)}",
-            (0, tops[lane] + levels[lane] / 2),
-            xycoords=("axes fraction", "data"),
-            xytext=(-8, 0),
-            textcoords="offset points",
-            ha="right",
-            va="center",
-        )
+        name = f"{clean(operation.client)}\n{clean(operation.side)}".strip()
+        write(axes, name, (0, tops[lane] + levels[lane] / 2), (-8, 0), "x", ha="right", va="center")
 
 
 def _tell_times(axes: Axes, clock: _Clock) -> None:
-    """So many instants as do not touch."""
+    """Label as many instants as fit."""
     last = -1.0
     ticks: list[tuple[float, str]] = []
     for at_s, place in zip(clock.instants_s, clock.places, strict=True):

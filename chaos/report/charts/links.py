@@ -8,8 +8,10 @@ from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
 from chaos.checkers.support.messages import counted, listed
+from chaos.checkers.support.spans import core, extent
 from chaos.model.links import PAST, Carries, CutKind, Way, unanswered
 from chaos.model.recording import Fault, Trial
+from chaos.model.windows import Window
 from chaos.report.style import (
     FAIL,
     FAULT_COLOURS,
@@ -24,8 +26,9 @@ from chaos.report.style import (
     beside,
     panel,
     sheet,
+    write,
 )
-from chaos.report.times import Span, quantile, span_of, until_s
+from chaos.report.times import quantile, until_s
 from chaos.report.words import number
 
 _DIRECTED = re.compile(r"(?P<source>[^>]+?)(?P<way>-?)>(?P<target>\S+)(?: \((?P<carries>\w+)\))?")
@@ -41,7 +44,7 @@ _DIED = "died"
 
 
 def links(trial: Trial) -> Chart | None:
-    """None if neither links nor nodes were looked at."""
+    """None if there are no samples of links and no faults."""
     nodes = _in_order_of_sides(trial)
     flows = _flows(trial)
     if not 1 < len(nodes) <= _NODES_MAX or not (flows or trial.head.faults):
@@ -56,9 +59,9 @@ def links(trial: Trial) -> Chart | None:
     _draw(axes, trial, nodes, flows, tips)
     return Chart(
         name=f"{trial.name}-links",
-        heading="What came back over each link",
+        heading="Replies over each link",
         said=f"{_in_words(trial)} Each cell is a link, with time from left to right. The line is"
-        " how much was answered, on one scale for all links; coloured: a fault. Cells with one name"
+        " the rate of replies, on one scale for all links; coloured: a fault. Cells with one name"
         " are the nodes themselves.",
         figure=figure,
         tips=tips,
@@ -71,7 +74,7 @@ def _in_order_of_sides(trial: Trial) -> tuple[str, ...]:
 
 
 def _clients(faults: Sequence[Fault], nodes: Sequence[str]) -> tuple[str, ...]:
-    """Clients whose links were broken; the others would be rows without a word."""
+    """The clients whose links had a fault; only they get a row."""
     sources = {pair[0] for fault in faults for pair in _pairs(fault)}
     return tuple(sorted(sources - set(nodes)))
 
@@ -93,7 +96,7 @@ def _pairs(fault: Fault) -> frozenset[tuple[str, str]]:
 
 
 def _flows(trial: Trial) -> dict[str, list[tuple[float, float]]]:
-    """Bytes in a second on each link, at the middle of every two looks."""
+    """Bytes a second on each link, between consecutive samples."""
     flows: dict[str, list[tuple[float, float]]] = {}
     for before, after in pairwise(trial.samples):
         lasted_s = after.at_s - before.at_s
@@ -120,23 +123,18 @@ def _in_words(trial: Trial) -> str:
 
 
 def _leaked(trial: Trial) -> str:
-    """How much came over links while they were cut, as far as that was looked at."""
-    spans = [_within(fault, until_s(trial)) for fault in trial.head.faults]
+    """How many bytes crossed links while they were cut, as far as samples show."""
+    spans = [core(fault, until_s(trial)) for fault in trial.head.faults]
     leaked: int | None = None
     for fault, span in zip(trial.head.faults, spans, strict=True):
-        # A look is noted when it is over, so the bytes of the first may be from before the fault.
+        # A sample is dated by its end, so the first may count bytes from before the fault.
         looks = [one.link_bytes for one in trial.samples if span.holds(one.at_s)][1:]
         names = [f"{source}>{target}" for source, target in _pairs(fault)]
         if fault.kind != "cut" or len(looks) < 2 or not any(name in looks[0] for name in names):
             continue
         grown = (looks[-1].get(name, 0) - looks[0].get(name, 0) for name in names)
         leaked = (leaked or 0) + sum(grown)
-    return "" if leaked is None else f" {counted(leaked, 'byte')} came back over cut links."
-
-
-def _within(fault: Fault, end_s: float) -> Span:
-    """While it was there for certain."""
-    return Span(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
+    return "" if leaked is None else f" {counted(leaked, 'byte')} of replies crossed cut links."
 
 
 def _draw(
@@ -168,7 +166,7 @@ def _draw(
 
 
 def _usual(flows: Mapping[str, list[tuple[float, float]]]) -> float:
-    """What few pieces of time surpass: one burst shall not flatten all the others."""
+    """The full height of a cell: a high quantile, so that one burst does not flatten the rest."""
     flowing = [flow for points in flows.values() for _, flow in points if flow > 0]
     return quantile(flowing, _USUAL_SHARE) or 0.0
 
@@ -187,8 +185,8 @@ class _Cell:
         self._end_s = end_s
 
     def frame(self, tips: Tips, said: str) -> None:
-        box = self._box(Span(0, self._end_s), facecolor="none", edgecolor=LINE, linewidth=0.8)
-        # Nothing is painted inside, yet the pointer shall find it.
+        box = self._box(Window(0, self._end_s), facecolor="none", edgecolor=LINE, linewidth=0.8)
+        # A nearly invisible fill, so that the tooltip works inside the frame.
         box.set_facecolor((0, 0, 0, 0.004))
         box.set_zorder(5)
         tips.on(box, said)
@@ -196,15 +194,15 @@ class _Cell:
     def tint(self, faults: Sequence[Fault]) -> None:
         for fault in faults:
             colour = FAULT_COLOURS.get(fault.kind, MUTED)
-            self._box(span_of(fault, self._end_s), facecolor=colour, alpha=0.30, linewidth=0)
+            self._box(extent(fault, self._end_s), facecolor=colour, alpha=0.30, linewidth=0)
 
     def node(self, trial: Trial, node: str) -> None:
-        """Its name, and whether its process was seen dead that nobody had killed."""
-        whole = Span(0, self._end_s)
+        """Its name, and when its process was seen to have died by itself."""
+        whole = Window(0, self._end_s)
         self._box(whole, facecolor=SHADE, linewidth=0, zorder=-1)
         for before, after in pairwise(trial.samples):
             if before.states.get(node) == _DIED:
-                self._box(Span(before.at_s, after.at_s), facecolor=FAIL, linewidth=0)
+                self._box(Window(before.at_s, after.at_s), facecolor=FAIL, linewidth=0)
         self._axes.text(
             self._column + 0.5, self._row + 0.5, node, ha="center", va="center", color=MUTED
         )
@@ -220,7 +218,7 @@ class _Cell:
             linewidth=0.8,
         )
 
-    def _box(self, span: Span, **looks: object) -> Rectangle:
+    def _box(self, span: Window, **looks: object) -> Rectangle:
         left, right = self._x(max(0.0, span.from_s)), self._x(min(self._end_s, span.until_s))
         box = Rectangle((left, self._row + _GAP), right - left, 1 - 2 * _GAP)
         box.set(**looks)
@@ -232,7 +230,7 @@ class _Cell:
 
 
 def _history(trial: Trial, name: str, faults: Sequence[Fault]) -> str:
-    spans = [(fault.kind, span_of(fault, until_s(trial))) for fault in faults]
+    spans = [(fault.kind, extent(fault, until_s(trial))) for fault in faults]
     said = [f"{kind} from {span.from_s:.2f} to {span.until_s:.2f} s" for kind, span in spans]
     what = "link" if ">" in name else "node"
     return f"{what} {name}: {', '.join(said) if said else 'nothing was done to it'}"
@@ -240,26 +238,13 @@ def _history(trial: Trial, name: str, faults: Sequence[Fault]) -> str:
 
 def _name(axes: Axes, sources: Sequence[str], nodes: Sequence[str]) -> None:
     for row, source in enumerate(sources):
-        axes.annotate(
-            f"{source} asks",
-            (0, row + 0.5),
-            xytext=(-6, 0),
-            textcoords="offset points",
-            ha="right",
-            va="center",
-        )
+        write(axes, f"{source} asks", (0, row + 0.5), (-6, 0), ha="right", va="center")
     for column, node in enumerate(nodes):
-        axes.annotate(
-            f"{node} answers",
-            (column + 0.5, 0),
-            xytext=(0, 3),
-            textcoords="offset points",
-            ha="center",
-        )
+        write(axes, f"{node} answers", (column + 0.5, 0), (0, 3), ha="center")
 
 
 def _divide(axes: Axes, trial: Trial, nodes: Sequence[str]) -> None:
-    """A heavier line between the sides of the cut."""
+    """A heavier line between the sides of the split."""
     border = 0
     for members in list(trial.head.sides.values())[:-1]:
         border += len(members)

@@ -1,12 +1,12 @@
 """Every request as one point, by what became of it."""
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final
 
 from matplotlib.axes import Axes
 from matplotlib.colors import ListedColormap
-from matplotlib.ticker import FuncFormatter
 
 from chaos.checkers.support.messages import counted, listed
 from chaos.model.recording import Operation, Outcome, Trial
@@ -72,12 +72,7 @@ def operations(trial: Trial, notes: Notes) -> Chart | None:
         heading="Every request as a point, by what became of it",
         said=f"{_in_words(fates.values(), notes)} Reads are above the line, writes below it."
         " Requests of the same moment are stacked, the worst next to the line.",
-        figure=stacked(
-            rows,
-            from_s=from_s(trial),
-            until_s=until_s(trial),
-            label="seconds since the trial began",
-        ),
+        figure=stacked(rows, from_s=from_s(trial), until_s=until_s(trial)),
     )
 
 
@@ -113,8 +108,8 @@ def _row(
     below = max(map(len, writes), default=0)
 
     def draw(axes: Axes) -> None:
-        axes.set_ylim(-below - 0.5, above + 0.5)
-        _paint(axes, _image(reads, writes, above, below), bins, above, below)
+        image = _image(reads, reversed(range(above))) + _image(writes, range(below))
+        _paint(axes, image, bins, above, below)
         shade(axes, trial)
         axes.axhline(0, color=LINE, linewidth=1)
         _side_words(axes, above, below)
@@ -133,20 +128,9 @@ def _stacks(
     return [sorted(stack) for stack in stacks]
 
 
-def _image(
-    reads: Sequence[Sequence[int]], writes: Sequence[Sequence[int]], above: int, below: int
-) -> list[list[float]]:
-    """Rows from the top: reads grow up from the line, writes down."""
-    blank = float("nan")
-    upper = [
-        [stack[level] if level < len(stack) else blank for stack in reads]
-        for level in reversed(range(above))
-    ]
-    lower = [
-        [stack[level] if level < len(stack) else blank for stack in writes]
-        for level in range(below)
-    ]
-    return upper + lower
+def _image(stacks: Sequence[Sequence[int]], levels: Iterable[int]) -> list[list[float]]:
+    """A row of pixels for each of these levels of the stacks."""
+    return [[stack[at] if at < len(stack) else math.nan for stack in stacks] for at in levels]
 
 
 def _paint(axes: Axes, image: list[list[float]], bins: Bins, above: int, below: int) -> None:
@@ -167,9 +151,6 @@ def _side_words(axes: Axes, above: int, below: int) -> None:
     axes.set_yticks([above / 2, -below / 2], ["reads", "writes"])
     axes.tick_params(axis="y", length=0)
     axes.spines["left"].set_visible(False)
-    axes.yaxis.set_major_formatter(
-        FuncFormatter(lambda value, _: "reads" if value >= 0 else "writes")
-    )
 
 
 def _key(fates: Sequence[Fate]) -> list[KeyLine]:

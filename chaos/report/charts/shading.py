@@ -5,17 +5,18 @@ from typing import Final
 from matplotlib.axes import Axes
 
 from chaos.checkers.support.messages import counted
-from chaos.model.recording import Fault, Trial
-from chaos.report.style import EDGE, FAULT_COLOURS, INK, MUTED, SHADE, Row, Tips
-from chaos.report.times import Span, fault_spans, span_of, until_s
+from chaos.checkers.support.spans import extent
+from chaos.model.recording import Edge, Fault, Trial
+from chaos.report.style import EDGE, FAULT_COLOURS, INK, MUTED, SHADE, Row, Tips, write
+from chaos.report.times import fault_spans, until_s
 from chaos.report.words import clean, number, short
 
 _SHOWN_MARKS: Final[dict[str, str]] = {
-    "settled": "nodes know",
+    "settled": "detected",
     "healed": "fault over",
     "converged": "all equal",
 }
-"""Moments that get a line, and what stands beside it."""
+"""The marks that get a line, and their labels."""
 
 _LANES_MAX = 7
 _LANE_IN = 0.23
@@ -74,7 +75,7 @@ def _lanes(faults: tuple[Fault, ...]) -> dict[str, list[Fault]]:
 def _draw_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float, tips: Tips) -> None:
     colour = FAULT_COLOURS.get(faults[0].kind, MUTED)
     for fault in faults:
-        span = span_of(fault, end_s)
+        span = extent(fault, end_s)
         length_s = max(span.until_s - span.from_s, 0.002 * end_s)
         bar = axes.barh(lane + 0.5, length_s, left=span.from_s, height=0.66, color=colour)[0]
         bar.set_alpha(0.35)
@@ -87,28 +88,21 @@ def _name_lane(axes: Axes, faults: list[Fault], lane: int, end_s: float) -> None
     text = f"{faults[0].kind}: {faults[0].said}" if len(said) == 1 else faults[0].kind
     if len(faults) > 1:
         text += f" ({counted(len(faults), 'time')})"
-    first = span_of(faults[0], end_s)
+    first = extent(faults[0], end_s)
     right = first.from_s > 0.5 * end_s
-    axes.annotate(
-        short(clean(text), _LETTERS_MAX),
-        (span_of(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5),
-        xytext=(-4 if right else 4, 0),
-        textcoords="offset points",
-        ha="right" if right else "left",
-        va="center",
-        fontsize=8,
-        color=INK,
-    )
+    at = (extent(faults[-1], end_s).until_s if right else first.from_s, lane + 0.5)
+    ha, right_pt = ("right", -4) if right else ("left", 4)
+    write(axes, short(clean(text), _LETTERS_MAX), at, (right_pt, 0), ha=ha, va="center", size=8)
 
 
 def _lasting(fault: Fault) -> str:
-    began = f"from {_instant(Span(fault.began.from_s, fault.began.until_s))}"
+    began = f"from {_instant(fault.began)}"
     if fault.ended is None:
         return f"{began} to the end"
-    return f"{began} to {_instant(Span(fault.ended.from_s, fault.ended.until_s))}"
+    return f"{began} to {_instant(fault.ended)}"
 
 
-def _instant(span: Span) -> str:
+def _instant(span: Edge) -> str:
     width_ms = 1000 * (span.until_s - span.from_s)
     return f"{span.until_s:.2f} s (which took {number(width_ms, 'ms')})"
 
@@ -122,14 +116,6 @@ def _name_moments(axes: Axes, trial: Trial) -> None:
             raised = near and not raised
             last_s = at_s
             is_late = at_s > until_s(trial) / 2
-            axes.annotate(
-                f"{said} ↓" if is_late else f"↓ {said}",
-                (at_s, 1),
-                xycoords=("data", "axes fraction"),
-                xytext=(3 if is_late else -3, _MOMENT_PT if raised else 2),
-                textcoords="offset points",
-                ha="right" if is_late else "left",
-                va="bottom",
-                fontsize=8,
-                color=MUTED,
-            )
+            text, ha = (f"{said} ↓", "right") if is_late else (f"↓ {said}", "left")
+            offset_pt = (3 if is_late else -3, _MOMENT_PT if raised else 2)
+            write(axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=MUTED)

@@ -22,7 +22,7 @@ from chaos.report.words import number
 
 _HEIGHT_IN = 3.0
 _Z = 1.96
-"""Of the interval that holds the truth 19 times in 20."""
+"""For a confidence of 95 %."""
 
 
 def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
@@ -40,9 +40,9 @@ def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     return Chart(
         name="staleness",
         heading="How soon reads see a write: measured and predicted",
-        said=f"{_in_words(curves)} Dots are measured, with the interval that holds the truth 19"
-        " times in 20; lines are predicted from the delays measured between the nodes (PBS)."
-        " A mode whose R + W is above N starts at 100 %.",
+        said=f"{_in_words(curves)} Dots are measured, with their 95 % confidence"
+        " interval; lines are predicted from the delays measured between the nodes (PBS)."
+        " A strict mode with R + W > N starts at 100 %.",
         figure=figure,
         tips=tips,
         data=_table(curves),
@@ -50,7 +50,7 @@ def staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
 
 
 def interval(point: StalenessPoint) -> tuple[float, float]:
-    """Wilson's, in percent."""
+    """Wilson's confidence interval, in percent."""
     share, reads = point.measured / 100, max(point.reads, 1)
     middle = (share + _Z**2 / (2 * reads)) / (1 + _Z**2 / reads)
     half = _Z / (1 + _Z**2 / reads) * ((share * (1 - share) + _Z**2 / (4 * reads)) / reads) ** 0.5
@@ -112,19 +112,15 @@ def _key(curves: Sequence[StalenessCurve], styles: dict[str, ModeStyle]) -> list
 
 
 def _table(curves: Sequence[StalenessCurve]) -> Table:
-    return Table(
-        title="Staleness",
-        said="",
-        columns=("mode", "ms after", "measured %", "predicted %", "reads"),
-        rows=tuple(
-            (
-                curve.mode,
-                f"{point.after_ms:g}",
-                f"{point.measured:.2f}",
-                f"{point.predicted:.2f}",
-                f"{point.reads:,}",
-            )
-            for curve in curves
-            for point in curve.points
-        ),
+    rows = (
+        {
+            "mode": curve.mode,
+            "ms after": f"{point.after_ms:g}",
+            "measured %": f"{point.measured:.2f}",
+            "predicted %": f"{point.predicted:.2f}",
+            "reads": f"{point.reads:,}",
+        }
+        for curve in curves
+        for point in curve.points
     )
+    return Table.of("Staleness", "", rows)

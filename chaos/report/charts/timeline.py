@@ -1,11 +1,14 @@
 """What clients and cluster went through, from the first second to the last, on one axis of time."""
 
 from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 
 from matplotlib.axes import Axes
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
+from chaos.checkers.support.counters import hints_held
 from chaos.model.recording import Operation, Outcome, Sample, Trial
+from chaos.model.windows import Window
 from chaos.report.charts.shading import lanes_row, shade
 from chaos.report.notes import Notes
 from chaos.report.style import (
@@ -24,15 +27,16 @@ from chaos.report.style import (
     Tips,
     beside,
     stacked,
+    write,
 )
 from chaos.report.times import (
     Bins,
     During,
-    Span,
     answered_by_bin,
     answered_percent,
     bins_of,
     during,
+    fault_spans,
     from_s,
     load_of,
     modes_of,
@@ -54,14 +58,14 @@ _MEANINGS = {
 }
 _LATENCY_S_MIN = 0.0002
 _WHOLE_MS_S = 0.01
-"""From here on a latency is told in whole milliseconds."""
+"""Latencies above this are rounded to whole milliseconds."""
 _LATENCY_IN = 1.3
 _STRIP_IN = 0.21
 _CURVE_IN = 0.62
 
 
 def timeline(trial: Trial, notes: Notes) -> Chart | None:
-    """None if nothing was asked, and nobody looked at the cluster."""
+    """None if the trial has neither requests nor samples."""
     tips = Tips()
     sides = sides_of(trial) if load_of(trial) else ()
     measured = [
@@ -71,16 +75,13 @@ def timeline(trial: Trial, notes: Notes) -> Chart | None:
     ]
     if not measured:
         return None
-    end_s = until_s(trial)
     lanes = lanes_row(trial, tips)
     rows = [*([lanes] if lanes else []), *measured]
     return Chart(
         name=f"{trial.name}-timeline",
         heading="What happened, second by second",
         said=f"{_in_words(trial)}{_how_to_read(trial)}",
-        figure=stacked(
-            rows, from_s=from_s(trial), until_s=end_s, label="seconds since the trial began"
-        ),
+        figure=stacked(rows, from_s=from_s(trial), until_s=until_s(trial)),
         tips=tips,
     )
 
@@ -93,7 +94,7 @@ def _how_to_read(trial: Trial) -> str:
             " was known. Below is the share of requests that were answered, mode by mode."
         )
     if trial.head.faults:
-        text += " Tinted: the fault. Darker: the lab was still causing it, or ending it."
+        text += " Tinted: the fault. Its darker edges: the lab was still making or ending it."
     return text
 
 
@@ -165,9 +166,7 @@ def _key_of_outcomes(operations: Sequence[Operation]) -> list[KeyLine]:
 
 def _quantiles(latencies_s: Sequence[float]) -> str:
     p50_s, p99_s = quantile(latencies_s, 0.5), quantile(latencies_s, 0.99)
-    assert p50_s is not None
-    assert p99_s is not None
-    return f"p50 {_rounded(p50_s)}, p99 {_rounded(p99_s)}"
+    return f"p50 {_rounded(p50_s or 0.0)}, p99 {_rounded(p99_s or 0.0)}"
 
 
 def _rounded(value_s: float) -> str:
@@ -192,17 +191,10 @@ def _answered_row(trial: Trial, side: str, tips: Tips) -> Row:
         shade(axes, trial)
         for place, mode in enumerate(modes):
             asked = [one for one in operations if one.mode == mode]
-            _write_share(axes, place, number(answered_percent(asked, counted_in), "%"))
-            _say_phases(axes, place, mode, asked, counted_in, tips)
-        axes.annotate(
-            counted_in.said,
-            (1, 1),
-            xycoords="axes fraction",
-            xytext=(8, 5),
-            textcoords="offset points",
-            fontsize=8,
-            color=MUTED,
-        )
+            share = number(answered_percent(asked, counted_in), "%")
+            write(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
+            _say_phases(axes, trial, place, mode, asked, tips)
+        write(axes, counted_in.said, (1, 1), (8, 5), "xy", size=8, color=MUTED)
 
     return Row(f"Answered, {side_name(trial, side)}", _STRIP_IN * len(modes), draw)
 
@@ -223,33 +215,16 @@ def _strips(axes: Axes, shares: list[list[float | None]], bins: Bins) -> None:
         axes.axhline(place, color=PAPER, linewidth=1.5)
 
 
-def _write_share(axes: Axes, place: int, text: str) -> None:
-    axes.annotate(
-        text,
-        (1, place + 0.5),
-        xycoords=("axes fraction", "data"),
-        xytext=(8, 0),
-        textcoords="offset points",
-        va="center",
-        fontsize=8.6,
-        color=INK,
-    )
-
-
 def _say_phases(
-    axes: Axes,
-    place: int,
-    mode: str,
-    operations: Sequence[Operation],
-    counted_in: During,
-    tips: Tips,
+    axes: Axes, trial: Trial, place: int, mode: str, operations: Sequence[Operation], tips: Tips
 ) -> None:
-    """A bar that cannot be seen, for the pointer to rest on."""
-    end_s = axes.get_xlim()[1]
-    phases: dict[str, Span | During] = {
-        "before": Span(0, counted_in.spans[0].from_s),
+    """An invisible bar whose tooltip gives the percentage answered in each phase."""
+    end_s, counted_in = until_s(trial), during(trial)
+    faults = fault_spans(trial) or counted_in.spans
+    phases: dict[str, Window | During] = {
+        "before": Window(0, faults[0].from_s),
         counted_in.said: counted_in,
-        "after": Span(counted_in.spans[-1].until_s, end_s),
+        "after": Window(faults[-1].until_s, end_s),
     }
     shares = {name: answered_percent(operations, phase) for name, phase in phases.items()}
     said = [f"{name} {number(share, '%')}" for name, share in shares.items() if share is not None]
@@ -260,8 +235,8 @@ def _say_phases(
 def _curve_rows(trial: Trial, notes: Notes) -> list[Row]:
     rows = [
         _stale_row(trial, notes.stale) if notes.stale is not None and load_of(trial) else None,
-        _sampled_row(trial, "Hints held, all nodes together", _hints_held, OK),
-        _sampled_row(trial, _divergent_title(trial), _divergent, LOST),
+        _sampled_row(trial, "Hints held, all nodes together", _hints, OK),
+        _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), LOST),
         _siblings_row(trial),
     ]
     return [row for row in rows if row is not None]
@@ -272,13 +247,8 @@ def _divergent_title(trial: Trial) -> str:
     return f"Keys whose replicas differ, of {watched:,} watched"
 
 
-def _hints_held(sample: Sample) -> float | None:
-    held = [figures["hints_held"] for figures in sample.nodes.values() if "hints_held" in figures]
-    return sum(held) if held else None
-
-
-def _divergent(sample: Sample) -> float | None:
-    return sample.divergent
+def _hints(sample: Sample) -> float | None:
+    return hints_held(sample) if any("hints_held" in one for one in sample.nodes.values()) else None
 
 
 def _sampled_row(
@@ -296,13 +266,8 @@ def _stale_row(trial: Trial, stale: frozenset[int]) -> Row:
     counts = [0] * bins.count
     for operation in load_of(trial):
         counts[bins.index(operation.invoked_s)] += operation.index in stale
-    points = [(bin_ * bins.step_s, count / bins.step_s) for bin_, count in enumerate(counts)]
-    points.append((bins.until_s, points[-1][1]))
-    return Row(
-        "Stale reads a second: an acknowledged write was missed",
-        _CURVE_IN,
-        lambda axes: _curve(axes, trial, points, STALE),
-    )
+    rates = [count / bins.step_s for count in counts]
+    return _binned_row(trial, "Stale reads a second", bins, rates, STALE)
 
 
 def _siblings_row(trial: Trial) -> Row | None:
@@ -313,13 +278,12 @@ def _siblings_row(trial: Trial) -> Row | None:
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:
         return None
-    points = [(bin_ * bins.step_s, float(count)) for bin_, count in enumerate(most)]
-    points.append((bins.until_s, points[-1][1]))
-    return Row(
-        "Siblings: most values that one answer showed",
-        _CURVE_IN,
-        lambda axes: _curve(axes, trial, points, INK),
-    )
+    return _binned_row(trial, "Siblings: most values in one answer", bins, most, INK)
+
+
+def _binned_row(trial: Trial, title: str, bins: Bins, values: Sequence[float], colour: str) -> Row:
+    points = [(bin_ * bins.step_s, value) for bin_, value in enumerate([*values, values[-1]])]
+    return Row(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
 
 
 def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colour: str) -> None:

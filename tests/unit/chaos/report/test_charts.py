@@ -21,7 +21,7 @@ from chaos.report.charts.operations import Fate, fate_of
 from chaos.report.charts.staleness import interval
 from chaos.report.charts.timeline import timeline
 from chaos.report.notes import NO_NOTES, Notes
-from chaos.report.style import Chart, mode_styles, rules
+from chaos.report.style import ANSWERED, Chart, mode_styles, rules
 from chaos.report.times import Span, bins_of, during, fault_spans, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
@@ -76,10 +76,10 @@ def test_a_timeline_has_a_row_for_each_side_and_each_thing_looked_at() -> None:
         "Latency, side B (n3 n4 n5)",
         "Answered, side A (n1 n2)",
         "Answered, side B (n3 n4 n5)",
-        "Stale reads a second: an acknowledged write was missed",
+        "Stale reads a second",
         "Hints held, all nodes together",
         "Keys whose replicas differ, of 200 watched",
-        "Siblings: most values that one answer showed",
+        "Siblings: most values in one answer",
     ]
 
 
@@ -323,3 +323,9 @@ def test_every_mode_has_its_strip() -> None:
         axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Answered")
     )
     assert [label.get_text() for label in row.get_yticklabels()] == [mode.name for mode in MODES]
+
+
+def test_a_cell_with_more_answers_is_always_lighter() -> None:
+    colours = (ANSWERED(percent / 100)[:3] for percent in range(0, 101, 5))
+    lightness = [0.2126 * red + 0.7152 * green + 0.0722 * blue for red, green, blue in colours]
+    assert lightness == sorted(lightness)

@@ -163,7 +163,7 @@ def test_what_broke_comes_first_and_a_rule_of_many_trials_comes_once() -> None:
     page = page_alone(recording, judgement)
     assert page.index("<strong>kept</strong>") < page.index("<strong>calm</strong>")
     assert page.count("<strong>kept</strong>") == 1
-    assert "In 1 of 2 trials, such as drop: #7 is gone." in page
+    assert "Broken in 1 of 2 trials. In trial “drop”: #7 is gone." in page
 
 
 def test_what_came_over_the_wire_is_shown_and_not_obeyed(tmp_path: Path) -> None:
@@ -207,7 +207,7 @@ def test_a_run_of_which_nothing_is_left_still_has_a_page(tmp_path: Path) -> None
         path = build(left, nothing_found(left, Verdict.INVALID), tmp_path)
         page = path.read_text()
         assert "⚠ INVALID" in page
-        assert "No rule was looked at." in page
+        assert "No rule was checked." in page
         assert "<svg" not in page
         tags_of(page)
 

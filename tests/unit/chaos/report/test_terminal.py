@@ -84,4 +84,4 @@ def test_a_run_of_which_nothing_is_left_has_a_verdict(recording: Recording) -> N
     )
     lines = printed(empty, judgement)
     assert lines[0].startswith("⚠ INVALID")
-    assert any("no rule was looked at" in line for line in lines)
+    assert any("no rule was checked" in line for line in lines)
