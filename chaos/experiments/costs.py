@@ -24,6 +24,7 @@ NO_FAULT: Final = "none"
 
 REGISTERS: Final = "registers"
 SETS: Final = "set-add"
+NOTHING_LOST: Final = additions.NOTHING_LOST
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,7 +3,7 @@
 A *link* `n1>n2` is the proxy that n1 dials to reach n2. Its two streams are n1's requests
 (upstream) and n2's replies to them (downstream). A *way* from n1 to n2 is all the bytes that n1
 sends to n2: its requests on the link `n1>n2`, and its replies on the link `n2>n1`, since n2 dialled
-that. Partitions are sets of ways; only here they become toxics on streams of links.
+that. Splits are sets of ways; only here they become toxics on streams of links.
 
         n1>n2                     n2>n1
     n1 --requests--> n2       n2 --requests--> n1
@@ -205,7 +205,7 @@ def _toxic(kind: ToxicKind, stream: Stream, **attributes: int) -> Toxic:
     return Toxic(kind=kind, stream=stream, attributes=attributes)
 
 
-# Partitions: which ways a fault concerns.
+# Splits: which ways a fault concerns.
 
 
 def split(sides: Sequence[Collection[str]]) -> frozenset[Way]:

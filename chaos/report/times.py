@@ -10,7 +10,7 @@ from chaos.model.windows import Window, noticed
 from chaos.report.words import clean, percent
 
 ROAMING = "roaming"
-Span = Window
+Span, span_of = Window, extent  # their names in release 0.1.0
 
 _PREPARATIONS = frozenset({"preload", "final"})
 _BINS_MAX = 90

@@ -4,7 +4,8 @@ from collections.abc import Iterable
 from math import isfinite
 from typing import Final
 
-from chaos.checkers.support.messages import listed
+from chaos.checkers.support.messages import counted as counted
+from chaos.checkers.support.messages import listed as listed
 from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
@@ -15,16 +16,22 @@ SIGNS: Final[dict[Verdict, str]] = {
     Verdict.INVALID: "⚠",
 }
 
+MEANINGS: Final[dict[Verdict, str]] = {
+    Verdict.PASS: "Every rule held, and faults and load were as planned.",
+    Verdict.FAIL: "A rule was broken.",
+    Verdict.INVALID: "Faults or load were not as planned, so this run proves nothing.",
+}
+
 
 def banner(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     """The sentence beside a verdict. It names the rules that decided it."""
-    names = dict.fromkeys(f"“{one.rule}”" for one in deciding(rules) if one.verdict is verdict)
-    if verdict is Verdict.PASS:
-        return "Every rule held, and faults and load were as planned."
+    decisive = (one for one in deciding(rules) if one.verdict is verdict)
+    names = listed(list(dict.fromkeys(f"“{one.rule}”" for one in decisive)))
+    if not names:
+        return MEANINGS[verdict]
     if verdict is Verdict.FAIL:
-        return f"Broken: {listed(list(names)) or 'a rule'}."
-    unmet = f" Not established: {listed(list(names))}." if names else ""
-    return f"Faults or load were not as planned, so this run proves nothing.{unmet}"
+        return f"Broken: {names}."
+    return f"{MEANINGS[verdict]} Not confirmed: {names}."
 
 
 def clean(text: str) -> str:

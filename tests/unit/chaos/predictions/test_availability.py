@@ -12,23 +12,15 @@ from chaos.predictions.availability import (
     Reaches,
     all_but,
     asked_in,
+    evenly,
     is_answered,
     predicted_percent,
     reached,
+    within,
     without,
 )
 from tests.unit.chaos.checkers.by_hand import ByHand
 from tests.unit.chaos.checkers.histories import NODES, Told, fault
-
-
-def within(*sides):
-    """Nodes reach those of their own side, itself included."""
-    return lambda coordinator, node: any(coordinator in side and node in side for side in sides)
-
-
-def evenly(places, nodes):
-    """Each key so many times, spread evenly over the nodes."""
-    return {Asked(key, node): count / len(nodes) for key, count in places.items() for node in nodes}
 
 
 def _even_ring(nodes: int, n: int) -> list[Placement]:
