@@ -18,7 +18,14 @@ from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
 from dynamo.storage.fetching import Fetcher
 from dynamo.storage.large_objects import LargeObjects
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of, unseal
+from dynamo.storage.records import (
+    CUT_BYTES,
+    PARTITION_BYTES,
+    after_prefix,
+    partition_prefix,
+    place_of,
+    unseal,
+)
 from dynamo.storage.tree_index import TreeIndex
 
 _TABLE = Table.OBJECTS
@@ -66,7 +73,8 @@ class ObjectReader:
         return self._partition_of(key)
 
     def _place(self, key: bytes) -> bytes:
-        return place_of(self._partition_of(key).to_bytes(PARTITION_BYTES), key)
+        prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)
+        return prefix + key if len(key) < CUT_BYTES else place_of(prefix, key)
 
     # -- one object ------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, Operation, Put, Table
 from dynamo.storage.records import (
+    CUT_BYTES,
     PARTITION_BYTES,
     after_prefix,
     partition_prefix,
@@ -136,7 +137,8 @@ class TreeIndex:
 
 def place_in(partition: int, position: int, key: bytes) -> bytes:
     """The place of the entry of a key that has this partition and position."""
-    return place_of(_prefix(partition, position), key)
+    prefix = _prefix(partition, position)
+    return prefix + key if len(key) < CUT_BYTES else place_of(prefix, key)
 
 
 def state_digest(key: bytes, state: bytes | None) -> int:

@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from mmh3 import hash64
+from msgspec import Struct
 
 from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
@@ -84,7 +85,7 @@ class PreferenceList:
         return min(free, key=lambda node: taken.count(machines[node]), default=None)
 
 
-class Route(NamedTuple):
+class Route(Struct, frozen=True, gc=False):  # made for each request
     """The nodes that a request goes to.
 
     Attributes:

@@ -71,6 +71,9 @@ class HintTotals:
         self._held: dict[NodeId, Held] = {}
         self._backlogs: list[Backlog] = []
 
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
     def targets(self) -> dict[NodeId, int]:
         """How many hints there are, by target."""
         return {target: held.hints for target, held in self._held.items()}

@@ -166,6 +166,8 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
+        if not (self._is_busy or self._totals):
+            return False
         # An unreadable hint does not count: it will never be delivered.
         return self.room.is_coming(key) or any(
             self.get(target, key) is not None for target in self.targets()

@@ -5,7 +5,8 @@ the key's clock.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from dynamo.core.codec import decode_siblings, decode_value
 from dynamo.core.ids import NodeId
@@ -29,7 +30,7 @@ from dynamo.node.stats import Counters
 from dynamo.rpc.messages.replicas import PutDone
 
 
-class Written(NamedTuple):
+class Written(Struct, frozen=True):
     """The result of a write that met its quorum.
 
     Attributes:
