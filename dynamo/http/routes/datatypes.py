@@ -36,6 +36,7 @@ _NO_KEY: Final = answer(
     {**json_of("MissingDatatype"), **TEXT_BODY},
     _HEADERS,
 )
+_WHEN_READING: Final[Answers] = {**ALWAYS, "400": shared("BadRead")}
 _ANY_DATATYPE: Final[Answers] = {
     "301": answer("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
     "409": shared("LevelTooLow"),
@@ -68,7 +69,7 @@ def routes() -> Iterator[Route]:
         lambda on: on.datatypes.read,
         "readDatatype",
         "Read a counter, set, map, gset or hll: the bucket type's `datatype` says which.",
-        {**ALWAYS, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
+        {**_WHEN_READING, **_ANY_DATATYPE, "200": _VALUE, "404": _NO_KEY},
         (*_READING, "include_context"),
         needs=(Permission.GET,),
         tag=DATATYPES,
@@ -107,7 +108,7 @@ def routes() -> Iterator[Route]:
         "readCounter",
         "Read a counter of Riak 1.4: one in a bucket without a type.",
         {
-            **ALWAYS,
+            **_WHEN_READING,
             "200": _NUMBER,
             "404": answer("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
             "409": shared("LevelTooLow"),
