@@ -25,6 +25,7 @@ SOMETIMES = (
     "writes info",
     "refused BadRequest",
     "deletes",
+    "bulk keys",
     "siblings",
     "hints_stored",
     "hints_delivered",

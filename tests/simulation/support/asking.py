@@ -1,21 +1,28 @@
 """Reading and writing at one node of a simulated cluster, and what a client is shown."""
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
+from dynamo.api.bulk import Bulk
+from dynamo.api.objects import Objects
 from dynamo.core.conflicts import visible_values
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
+from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Coordinator, Written
 from tests.simulation.support.world import World
 
 BUCKET = b"b"
 """What the one bucket of each type is called."""
+
+Listeners = dict[Key, Callable[[Siblings], None]]
+
+_Interface = TypeVar("_Interface", Objects, Bulk)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,20 +111,34 @@ async def delete(
     """
 
     async def deleted(node: Node) -> bool:
-        coordinator = overhearing(node.coordinator, overhear)
+        coordinator = overhearing(node.coordinator, {key: overhear})
         return await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
 
     return await world.call(at, deleted)
 
 
-def overhearing(coordinator: Coordinator, overhear: Callable[[Siblings], None]) -> Coordinator:
-    """A stand-in for a coordinator, which shows `overhear` what each of its reads finds."""
+def overhearing(coordinator: Coordinator, listeners: Listeners) -> Coordinator:
+    """A stand-in for a coordinator, which shows what each of its reads finds to a listener."""
 
-    async def get(*what: Any, **how: Any) -> Siblings:
-        state = await coordinator.get(*what, **how)
-        overhear(state)
+    async def get(key: Key, *what: Any, **how: Any) -> Siblings:
+        state = await coordinator.get(key, *what, **how)
+        listeners[key](state)
         return state
 
-    overheard = copy.copy(coordinator)
-    overheard.get = get
-    return overheard
+    async def get_many(keys: Sequence[Key], *what: Any, **how: Any) -> list[Siblings | DynamoError]:
+        states = await coordinator.get_many(keys, *what, **how)
+        for key, state in zip(keys, states, strict=True):
+            if isinstance(state, Siblings):
+                listeners[key](state)
+        return states
+
+    stand_in = copy.copy(coordinator)
+    stand_in.get, stand_in.get_many = get, get_many
+    return stand_in
+
+
+def overheard(interface: _Interface, listeners: Listeners) -> _Interface:
+    """The same interface of `api/`, whose deletes show what their reads find."""
+    interface = copy.copy(interface)
+    interface._coordinator = overhearing(interface._coordinator, listeners)
+    return interface

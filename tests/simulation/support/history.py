@@ -41,6 +41,7 @@ class History:
         violations: what they noticed at once.
         siblings: the most values that one of them was shown at once.
         refusals: by the names of errors, how often a write was told one.
+        bulk_keys: how many keys they took in bulk requests.
         copies_may_go: a machine may lose what it holds, so some of what follows is not promised.
     """
 
@@ -54,6 +55,7 @@ class History:
         self.reads: list[Read] = []
         self.violations: list[Violation] = []
         self.siblings = 0
+        self.bulk_keys = 0
         self.refusals: Counter[str] = Counter()
         self.copies_may_go = copies_may_go
         # A dead or empty machine gives no wrong answers, so reads see what another one had too.

@@ -122,7 +122,8 @@ def _draw_members(seed: int) -> Plan:
     """The same without accidents. In most worlds the members change."""
     plan, rng = draw_steady(seed), random.Random(f"{seed}/members")
     conditional = random.Random(f"{seed}/conditions").choice([0.0, 0.0, 0.2, 0.8])
-    plan = replace(plan, mix=replace(plan.mix, conditional=conditional))
+    bulk = random.Random(f"{seed}/bulk").choice([0.0, 0.0, 0.2, 0.6])
+    plan = replace(plan, mix=replace(plan.mix, conditional=conditional, bulk=bulk))
     plan = replace(plan, visits=_visits(random.Random(f"{seed}/visits"), plan))
     if random.Random(f"{seed}/datatypes").random() < 0.4:
         plan = replace(plan, datatype_keys=keys_in(plan.mix.keys[0].partition("/")[0]))

@@ -189,6 +189,7 @@ def _seen(world: World, history: History, nemesis: Nemesis) -> Counter[str]:
     seen.update({f"trouble {kind}": count for kind, count in nemesis.counts.items()})
     seen.update({f"writes {outcome.value}": history.count(outcome) for outcome in Outcome})
     seen.update({f"refused {error}": count for error, count in history.refusals.items()})
+    seen["bulk keys"] = history.bulk_keys
     seen["reads"] = len(history.reads)
     seen["siblings"] = sum(len(read.values) > 1 for read in history.reads)
     seen["deletes"] = sum(write.deletes for write in history.writes)

@@ -5,40 +5,34 @@ deletes on it, stale as it may be; or it writes blindly, or reads first. What it
 history with the write: that is all the checks judge from.
 
 Clients call `api/`, as a door does. So the properties of a key's bucket say how conflicts are
-treated, and give the quorums where a client names none.
+treated, and give the quorums where a client names none. A step may take several keys of a bucket in
+bulk requests; each key is then judged as if it had had a request of its own.
 """
 
 import asyncio
-import copy
 import random
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import structs
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Objects
+from dynamo.api.bulk import Bulk
+from dynamo.api.objects import Deleted, Stored
 from dynamo.api.views import ObjectView
-from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.siblings import Siblings
-from dynamo.core.values import Value
 from dynamo.errors import DynamoError
-from tests.simulation.support.acknowledged import (
-    check_copies,
-    check_piles,
-    primaries_anywhere,
-    replaced_by_next,
-)
-from tests.simulation.support.asking import Seen, key_of, overhearing, seen_in
-from tests.simulation.support.checks import Outcome, Violation
-from tests.simulation.support.history import Due, History
+from tests.simulation.support.asking import Listeners, Seen, key_of, overheard
+from tests.simulation.support.history import History
+from tests.simulation.support.judge import Begun, Failure, Judge, Terms
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.world import World
 
 T = TypeVar("T")
+Item = TypeVar("Item")
 
 CHANGING = "changing"
 """The bucket type whose way to treat conflicts changes while clients write."""
@@ -63,6 +57,7 @@ class Mix:
         read_quorums: one is drawn for each read.
         unnamed: how many requests out of 1 name no quorum: that of the key's bucket holds.
         conditional: how many writes out of 1 with a context are made only if it is still current.
+        bulk: how many steps out of 1 take several keys.
         sizes_bytes: a value has at least one of these, drawn for each.
         timeout_s: of a request.
         follows_n_val: quorums are scaled to the `n_val` that the asked node knows.
@@ -80,28 +75,10 @@ class Mix:
     delete: float = 0.0
     unnamed: float = 0.0
     conditional: float = 0.0
+    bulk: float = 0.0
     sizes_bytes: Sequence[int] = (0,)
     timeout_s: float = 3.0
     follows_n_val: bool = False
-
-
-class _Terms(NamedTuple):
-    """What a client asks for in one request, and what it is promised.
-
-    Attributes:
-        conflicts: how they are treated.
-        keeps_all: no write replaces what its client did not see.
-        read, write: what a read and a write need.
-        to_read, to_write, to_delete: the options that ask for this.
-    """
-
-    conflicts: Conflicts
-    keeps_all: bool
-    read: ReadQuorum
-    write: WriteQuorum
-    to_read: RequestOptions = NO_OPTIONS
-    to_write: RequestOptions = NO_OPTIONS
-    to_delete: RequestOptions = NO_OPTIONS
 
 
 class Client:
@@ -114,9 +91,9 @@ class Client:
         self._history = history
         self._rng: random.Random = world.rng(f"client/{name}")
         self._conditions = world.rng(f"conditions/{name}")
+        self._bulks = world.rng(f"bulks/{name}")
         self._home = self._rng.choice(world.names)
-        self._seen: dict[str, Seen] = {}
-        self._writes = 0
+        self._judge = Judge(world, name, history)
 
     async def run(self, until_s: float) -> None:
         """Do one thing after the other."""
@@ -131,6 +108,9 @@ class Client:
 
     async def _step(self, key: str, kind: float) -> None:
         mix = self._mix
+        if self._bulks.random() < mix.bulk:
+            await self._bulk_step(key, kind)
+            return
         if kind < mix.read:
             await self.get(key)
             return
@@ -138,11 +118,26 @@ class Client:
         if kind < mix.read + mix.blind:
             await write(key, None)
         elif kind < mix.read + mix.blind + mix.update:
-            await write(key, self._seen.get(key))
+            await write(key, self._judge.seen.get(key))
         elif await self.get(key) and self._world.machines[self._home].serving:
-            await write(key, self._seen[key])
+            await write(key, self._judge.seen[key])
 
-    def _terms(self, key: str) -> _Terms:
+    async def _bulk_step(self, first: str, kind: float) -> None:
+        """The same for some keys of one bucket."""
+        mix, bucket = self._mix, Bucket(*key_of(first)[:2])
+        others = [key for key in mix.keys if key != first and key_of(key)[:2] == bucket]
+        keys = [first, *self._bulks.sample(others, self._bulks.randint(0, min(len(others), 7)))]
+        self._history.bulk_keys += len(keys)
+        if kind < mix.read or kind >= mix.read + mix.blind + mix.update:
+            await self._get_many(bucket, keys)
+        if kind >= mix.read and self._world.machines[self._home].serving:
+            write = self._delete_many if self._rng.random() < mix.delete else self._put_many
+            is_blind = kind < mix.read + mix.blind
+            await write(
+                bucket, {key: None if is_blind else self._judge.seen.get(key) for key in keys}
+            )
+
+    def _terms(self, key: str) -> Terms:
         """What the next request asks for, of a node that serves."""
         bucket_type, bucket, _ = key_of(key)
         properties = self._world.node(self._home).properties.of(Bucket(bucket_type, bucket))
@@ -152,7 +147,7 @@ class Client:
         if self._rng.random() < self._mix.unnamed:
             # Of a delete it is promised what any write of the bucket is.
             read, write = properties.read_quorum(), properties.write_quorum()
-            return _Terms(conflicts, keeps_all, read, write)
+            return Terms(conflicts, keeps_all, read, write)
         read = self._rng.choice(self._mix.read_quorums)
         write = self._rng.choice(self._mix.write_quorums)
         if self._mix.follows_n_val:
@@ -171,161 +166,100 @@ class Client:
         )
         # Both halves of a delete are sloppy, or neither is.
         to_delete = structs.replace(to_write, r=read.r, pr=read.pr, notfound_ok=read.notfound_ok)
-        return _Terms(conflicts, keeps_all, read, write, to_read, to_write, to_delete)
+        return Terms(conflicts, keeps_all, read, write, to_read, to_write, to_delete)
 
     async def get(self, key: str) -> bool:
         """Read; returns whether there was an answer."""
-        terms = self._terms(key)
-        quorum = terms.read
-        node, timeout_s = self._home, self._mix.timeout_s
-        due = self._history.due(key, quorum)
-        work = self._world.ask(
-            node, lambda api: api.objects.get(key_of(key), terms.to_read, timeout_s)
-        )
-        try:
-            state = (await self._patiently(node, work)).state
-        except (DynamoError, ProcessDied, TimeoutError) as error:
-            self._note(f"get {key} at {node} r={quorum.r}: {error!r}")
-            return False
-        self._show(key, state)
-        self._note(f"get {key} at {node} r={quorum.r}: {sorted(self._seen[key].values)}")
-        self._check_shown(key, self._seen[key].values, due, terms)
-        return True
+        terms, timeout_s = self._terms(key), self._mix.timeout_s
+        _, end = self._judge.begin_get(self._home, key, terms)
+        view = await self._ask(lambda api: api.objects.get(key_of(key), terms.to_read, timeout_s))
+        end(view)
+        return isinstance(view, ObjectView)
 
-    def _check_shown(self, key: str, values: frozenset[str], due: Due, terms: _Terms) -> None:
-        """A read with a strict quorum tells of all that was acknowledged with one before."""
-        history, quorum = self._history, terms.read
-        if stale := due.gone & values:
-            self._violated("stale", key, f"a read with {quorum} still shows {sorted(stale)}")
-        missing = due.there - history.up_to(values)
-        if missing and (missing := missing - history.deleted(key)):
-            if not terms.keeps_all:
-                missing = {value for value in missing if not history.replaceable(key, value)}
-            if missing:
-                self._violated("stale", key, f"a read with {quorum} did not show {sorted(missing)}")
+    async def _get_many(self, bucket: Bucket, keys: Sequence[str]) -> None:
+        terms, timeout_s = self._terms(keys[0]), self._mix.timeout_s
+        await self._ask_many(
+            [self._judge.begin_get(self._home, key, terms) for key in keys],
+            lambda bulk, names: bulk.get(bucket, names, terms.to_read, timeout_s),
+        )
 
     async def put(self, key: str, seen: Seen | None) -> None:
         """Write a new value over what was seen."""
-        self._writes += 1
-        text = f"{self._name}.{self._writes}"
-        saw = seen.values if seen else frozenset[str]()
-        terms = self._terms(key)
-        quorum = terms.write
-        node, timeout_s = self._home, self._mix.timeout_s
-        stamp_ms = self._world.node(node).wall_ms()
-        number = self._history.invoke(key, text, saw, stamp_ms=stamp_ms)
-        what = f"put {text} to {key} at {node} w={quorum.w} over {sorted(saw)}"
-        self._note(what)
-        body = text.encode().ljust(self._rng.choice(self._mix.sizes_bytes))
+        terms, timeout_s = self._terms(key), self._mix.timeout_s
+        put, end = self._judge.begin_put(
+            self._home, key, seen, terms, self._rng.choice(self._mix.sizes_bytes)
+        )
         returns = self._rng.random() < 0.3
         is_conditional = seen is not None and self._conditions.random() < self._mix.conditional
 
-        async def write(api: Api) -> ObjectView | None:
-            objects, left_s = api.objects, timeout_s
+        async def write(api: Api) -> Stored:
+            objects, left_s, value = api.objects, timeout_s, put.value
             if is_conditional:
                 left_s = await objects.require(
                     key_of(key), lambda view: view.is_version(seen.context), terms.to_read, left_s
                 )
-            value = Value(body=body, modified_at_ms=stamp_ms if is_conditional else api.wall_ms())
-            context = seen.context if seen else None
-            stored = await objects.put(
-                key_of(key), value, context, terms.to_write, left_s, return_object=returns
+            else:
+                value = replace(value, modified_at_ms=api.wall_ms())
+            return await objects.put(
+                key_of(key), value, put.context, terms.to_write, left_s, return_object=returns
             )
-            return stored.view
 
-        work = self._world.ask(node, write)
-        replaced = frozenset[str]()
-        if seen is None and terms.conflicts is not Conflicts.SIBLINGS:
-            replaced = replaced_by_next(self._world, key, quorum, node)
-        before = primaries_anywhere(self._world, key, terms.write.n)
-        outcome, written = await self._outcome(what, node, work)
-        self._history.ended(number, outcome, quorum)
-        if outcome is Outcome.ACKNOWLEDGED:
-            self._note(f"{what}: {outcome.value}")
-            self._check_acknowledged(number, terms, node, before)
-            if replaced and (
-                wrong := check_piles(self._world, self._history.write(number), replaced)
-            ):
-                self._violated("piles", key, wrong)
-            if written is not None:
-                self._show(key, written.state)
+        end(await self._ask(write))
+
+    async def _put_many(self, bucket: Bucket, seen: dict[str, Seen | None]) -> None:
+        terms, timeout_s = self._terms(next(iter(seen))), self._mix.timeout_s
+        await self._ask_many(
+            [
+                self._judge.begin_put(
+                    self._home, key, seen[key], terms, self._rng.choice(self._mix.sizes_bytes)
+                )
+                for key in seen
+            ],
+            lambda bulk, puts: bulk.put(bucket, puts, terms.to_write, timeout_s),
+        )
 
     async def delete(self, key: str, seen: Seen | None) -> None:
         """Delete what was seen; without that, what the node finds."""
-        self._writes += 1
-        name, history = f"{self._name}.{self._writes}x", self._history
-        terms = self._terms(key)
-        read, write = replace(terms.read, sloppy=terms.write.sloppy), terms.write
-        node, timeout_s = self._home, self._mix.timeout_s
-        what = f"delete {name} of {key} at {node} r={read.r} w={write.w}"
-        due = history.due(key, read)
-        numbers: list[int] = []
+        terms, timeout_s = self._terms(key), self._mix.timeout_s
+        listeners: Listeners = {}
+        delete, end = self._judge.begin_delete(self._home, key, seen, terms, listeners)
 
-        def covers(values: frozenset[str]) -> None:
-            self._note(f"{what} over {sorted(values)}")
-            stamp_ms = self._world.node(node).wall_ms()
-            numbers.append(history.invoke(key, name, values, stamp_ms=stamp_ms, deletes=True))
+        def work(api: Api) -> Coroutine[Any, Any, Deleted]:
+            objects = overheard(api.objects, listeners)
+            return objects.delete(key_of(key), delete.context, terms.to_delete, timeout_s)
 
-        def overhear(state: Siblings) -> None:
-            values = seen_in(state).values
-            history.show(key, values)
-            self._check_shown(key, values, due, terms._replace(read=read))
-            covers(values)
+        end(await self._ask(work))
 
-        if seen is not None:
-            covers(seen.values)
-
-        async def work(api: Api) -> bool:
-            objects, context = overheard(api.objects, overhear), seen.context if seen else None
-            return (
-                await objects.delete(key_of(key), context, terms.to_delete, timeout_s)
-            ).was_there
-
-        before = primaries_anywhere(self._world, key, terms.write.n)
-        outcome, deleted = await self._outcome(what, node, self._world.ask(node, work))
-        if not numbers:
-            return  # Its read failed, or is still under way: nothing was written on its behalf.
-        if deleted is not None:
-            self._note(f"{what}: {outcome.value}{'' if deleted else ', nothing was there'}")
-        # Where nothing was there nothing was written, which is as if it had failed.
-        history.ended(numbers[0], Outcome.FAILED if deleted is False else outcome, write)
-        if deleted:
-            self._check_acknowledged(numbers[0], terms, node, before)
-
-    async def _outcome(
-        self, what: str, node: NodeId, work: Coroutine[Any, Any, T]
-    ) -> tuple[Outcome, T | None]:
-        """How a write ended, and what it answered."""
-        try:
-            return Outcome.ACKNOWLEDGED, await self._patiently(node, work)
-        except DynamoError as error:
-            outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
-            self._history.refusals[type(error).__name__] += 1
-            self._note(f"{what}: {outcome.value} {error!r}")
-        except (ProcessDied, TimeoutError) as error:
-            outcome = Outcome.UNKNOWN
-            self._note(f"{what}: {outcome.value} {error!r}")
-        return outcome, None
-
-    def _check_acknowledged(
-        self, number: int, terms: _Terms, node: NodeId, before: set[NodeId]
-    ) -> None:
-        write = self._history.write(number)
-        wrong = check_copies(
-            self._world,
-            self._history,
-            write,
-            terms.write,
-            node,
-            keeps_all=terms.keeps_all,
-            primaries_before=before,
+    async def _delete_many(self, bucket: Bucket, seen: dict[str, Seen | None]) -> None:
+        terms, timeout_s = self._terms(next(iter(seen))), self._mix.timeout_s
+        listeners: Listeners = {}
+        await self._ask_many(
+            [
+                self._judge.begin_delete(self._home, key, seen[key], terms, listeners)
+                for key in seen
+            ],
+            lambda bulk, deletes: overheard(bulk, listeners).delete(
+                bucket, deletes, terms.to_delete, timeout_s
+            ),
         )
-        if wrong:
-            self._violated("copies", write.key, wrong)
 
-    def _show(self, key: str, state: Siblings) -> None:
-        seen = self._seen[key] = seen_in(state)
-        self._history.show(key, seen.values)
+    async def _ask(self, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T | Failure:
+        """The answer of the client's node, or why there is none."""
+        try:
+            return await self._patiently(self._home, self._world.ask(self._home, request))
+        except (DynamoError, ProcessDied, TimeoutError) as error:
+            return error
+
+    async def _ask_many(
+        self,
+        begun: Sequence[Begun[Item, T]],
+        request: Callable[[Bulk, list[Item]], Coroutine[Any, Any, list[T | DynamoError]]],
+    ) -> None:
+        """Make one bulk request, and judge the result of each key."""
+        self._judge.note(f"these {len(begun)} in one request")
+        results = await self._ask(lambda api: request(api.bulk, [one.item for one in begun]))
+        for place, one in enumerate(begun):
+            one.end(results[place] if isinstance(results, list) else results)
 
     async def _patiently(self, node: NodeId, work: Coroutine[Any, Any, T]) -> T:
         """Wait for an answer, and hang up a while after the request's own deadline."""
@@ -336,19 +270,5 @@ class Client:
         except TimeoutError:
             machine = self._world.machines[node]
             if not machine.frozen and machine.thawed_s < begun_s:
-                self._violated("deadline", "*", f"{node} did not answer {self._name} in time")
+                self._judge.violated("deadline", "*", f"{node} did not answer {self._name} in time")
             raise
-
-    def _violated(self, rule: str, key: str, text: str) -> None:
-        self._history.violations.append(Violation(rule=rule, key=key, text=text))
-        self._note(f"{rule}: {text}")
-
-    def _note(self, text: str) -> None:
-        self._world.trace.note(f"{self._name} {text}")
-
-
-def overheard(objects: Objects, overhear: Callable[[Siblings], None]) -> Objects:
-    """The same interface, which shows `overhear` what the read of a delete finds."""
-    objects = copy.copy(objects)
-    objects._coordinator = overhearing(objects._coordinator, overhear)
-    return objects
