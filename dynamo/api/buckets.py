@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping
 
-from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.errors import UnknownBucketType
 from dynamo.node.node import Node
@@ -47,7 +47,9 @@ class Buckets:
         """Give a bucket the properties of its type again."""
         await self._changes.reset(bucket)
 
-    def keys(self, bucket: Bucket, timeout_s: float) -> AsyncIterator[list[bytes]]:
+    def keys(
+        self, bucket: Bucket, timeout_s: float, asked: RequestOptions = NO_OPTIONS
+    ) -> AsyncIterator[list[bytes]]:
         """The keys of a bucket, in pages.
 
         Raises:
@@ -55,7 +57,7 @@ class Buckets:
         """
         properties = self.properties(*bucket)
         encode_bucket(bucket)
-        quorum = properties.read_quorum()
+        quorum = properties.read_quorum(asked)
         return self._listing.keys(bucket, quorum, properties.conflicts, timeout_s=timeout_s)
 
     def names(self, bucket_type: bytes, timeout_s: float) -> AsyncIterator[list[bytes]]:

@@ -11,7 +11,7 @@ from dynamo.client.listing import Listing
 from dynamo.client.loading import Loads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, parameters_of
-from dynamo.client.paths import Name, name_bytes
+from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import Request
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
@@ -45,10 +45,12 @@ class Shared:
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
 
-    async def names(self, path: str, what: str, timeout_s: float) -> AsyncIterator[str]:
+    async def names(
+        self, path: str, what: str, timeout_s: float, *options: Option
+    ) -> AsyncIterator[str]:
         """The streamed listing of `what`, "keys" or "buckets", below `path`."""
         listing = Listing(what)
-        request = Request(method="GET", path=f"{path}/{what}", options=[(what, "stream")])
+        request = Request(method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options])
         async for chunk in self.connections.stream(request, timeout_s):
             for name in listing.feed(chunk):
                 yield name

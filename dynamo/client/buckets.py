@@ -3,7 +3,7 @@
 import inspect
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Generic, Unpack
+from typing import Generic, TypeVar, Unpack
 
 from dynamo.client.answers import (
     Answer,
@@ -17,7 +17,7 @@ from dynamo.client.answers import (
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
-from dynamo.client.bulk.reads import get_many
+from dynamo.client.bulk.reads import read_pages
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import Codec, T, decoded, encoded
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
@@ -37,6 +37,8 @@ from dynamo.client.requests import Request
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+
+_Key = TypeVar("_Key", bound=Name)
 
 # Asks for all siblings in one answer.
 _ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
@@ -140,7 +142,16 @@ class BucketClient(Generic[T]):
         Raises:
             BulkError: some keys failed; it has the results of the others.
         """
-        return await get_many(self._requests, keys, options, self._codec, self._resolve, self.get)
+        pages = read_pages(self._requests, keys, options, self._codec, self._resolve, self.get)
+        return await pages.run()
+
+    async def get_each(
+        self, keys: Iterable[_Key], **options: Unpack[ReadOptions]
+    ) -> AsyncIterator[tuple[_Key, Found[T] | DynamoError]]:
+        """`get_many` in bounded memory: yields each key with its result or error, in no order."""
+        pages = read_pages(self._requests, keys, options, self._codec, self._resolve, self.get)
+        async for entry, result in pages.each():
+            yield entry.given, result
 
     async def put_many(
         self,
@@ -260,9 +271,11 @@ class BucketClient(Generic[T]):
         """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
         return HllKey(self._requests, key)
 
-    def list_keys(self, *, timeout_s: float = LISTING_S) -> AsyncIterator[str]:
+    def list_keys(
+        self, *, timeout_s: float = LISTING_S, sloppy_quorum: bool | None = None
+    ) -> AsyncIterator[str]:
         """All keys of the bucket, in no order. Costly: it reads the whole bucket."""
-        return self._shared.names(self._path, "keys", timeout_s)
+        return self._shared.names(self._path, "keys", timeout_s, ("sloppy_quorum", sloppy_quorum))
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""

@@ -98,6 +98,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     put_returning = _blocking(BucketClient[T].put_returning)
     delete = _blocking(BucketClient.delete)
     get_many = _blocking(BucketClient[T].get_many)
+    get_each = _iterating(BucketClient[T].get_each)
     put_many = _blocking(BucketClient[T].put_many)
     delete_many = _blocking(BucketClient.delete_many)
     touch = _blocking(BucketClient.touch)

@@ -44,7 +44,7 @@ _Fields = tuple[
     list[tuple[str, str]] | None,
     list[tuple[str, str, str]] | None,
 ]
-"""From `value` to `links`, as `PutItem` and `Sibling` have them."""
+"""From `value` to `links`, as `ValueItem` and `Sibling` have them."""
 
 
 class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -64,8 +64,8 @@ class DeleteItem(Item):
     context: bytes | None = None
 
 
-class PutItem(DeleteItem):
-    """A value to store. The fields that describe it are those of `Sibling`."""
+class ValueItem(Item):
+    """A key with a value. The fields that describe it are those of `Sibling`."""
 
     value: str | None = None
     value_base64: bytes | None = None
@@ -75,6 +75,12 @@ class PutItem(DeleteItem):
     indexes: list[tuple[str, str]] | None = None
     links: list[tuple[str, str, str]] | None = None
     ttl_s: float | None = None
+
+
+class PutItem(ValueItem):
+    """A value to store, and what its client has seen of the key."""
+
+    context: bytes | None = None
 
 
 class Items(Struct, Generic[_T], forbid_unknown_fields=True):
@@ -140,16 +146,11 @@ def sibling_of(value: Value, left_ms: int | None = None) -> Sibling:
     if value.deleted:
         return Sibling(modified_at_ms=value.modified_at_ms, deleted=True)
     ttl_s = None if left_ms is None else left_ms / 1000
-    return Sibling(*_fields_of(value), ttl_s, value.modified_at_ms)
+    return Sibling(*fields_of(value), ttl_s, value.modified_at_ms)
 
 
-def put_item_of(name: bytes, value: Value, context: bytes | None, ttl_s: float | None) -> PutItem:
-    """A write as JSON has it."""
-    key, key_base64 = text_or_binary(name)
-    return PutItem(key, key_base64, context, *_fields_of(value), ttl_s)
-
-
-def _fields_of(value: Value) -> _Fields:
+def fields_of(value: Value) -> _Fields:
+    """A value that is no tombstone, as arguments of a `Sibling` or, after the key, of an item."""
     return (
         *text_or_binary(value.body),
         value.content_type,
@@ -160,7 +161,7 @@ def _fields_of(value: Value) -> _Fields:
     )
 
 
-def value_of(given: Sibling | PutItem, modified_at_ms: int = 0) -> Value:
+def value_of(given: Sibling | ValueItem, modified_at_ms: int = 0) -> Value:
     """The inverse of `sibling_of`, for all but tombstones.
 
     Raises:

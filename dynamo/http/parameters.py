@@ -134,7 +134,7 @@ def _parameters(query: str) -> Parameters:
         **counts,
         basic_quorum=flags["basic_quorum"],
         notfound_ok=flags["notfound_ok"],
-        sloppy_quorum=_SLOPPY.get(given.get("sloppy_quorum", "").lower()),
+        sloppy_quorum=sloppy_quorum_of(given),
         ttl_s=lifetime.get("ttl_s"),
         ttl_jitter=lifetime.get("ttl_jitter"),
     )
@@ -150,6 +150,11 @@ def _parameters(query: str) -> Parameters:
 
 
 _parameters_cached = lru_cache(maxsize=256)(_parameters)
+
+
+def sloppy_quorum_of(given: Mapping[str, str]) -> bool | None:
+    """The `sloppy_quorum` parameter, None if it is not given."""
+    return _SLOPPY.get(given.get("sloppy_quorum", "").lower())
 
 
 def timeout_of(given: Mapping[str, str]) -> int | None:

@@ -6,7 +6,7 @@ since each would wait for its timeout.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
 
@@ -30,12 +30,13 @@ _Given = TypeVar("_Given")
 _Done = TypeVar("_Done")
 
 
-class Entry(NamedTuple):
-    """One key of a request: its place among the caller's, its name, and its JSON."""
+class Entry(NamedTuple, Generic[_Given]):
+    """One key: its place among the caller's, what the caller gave, its name, and its JSON."""
 
     place: int
-    name: bytes
-    item: bytes
+    given: _Given
+    name: bytes = b""
+    item: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class Operation(Generic[_Given, _Done]):
 
 
 class Pages(Generic[_Given, _Done]):
-    """One call of `get_many`, `put_many` or `delete_many`."""
+    """The requests of one call, such as `put_many`."""
 
     def __init__(
         self,
@@ -79,78 +80,96 @@ class Pages(Generic[_Given, _Done]):
         self._path = f"{bucket_path(requests.bucket)}/bulk/{operation.name}"
         self._operation = operation
         self._is_read = operation.name == "get"
-        self._given = list(given)
-        unsent = Unreachable("not sent, because an earlier request failed")
-        self._results: list[_Done | DynamoError] = [unsent] * len(self._given)
+        self._given = given
         self._is_begun = False
+        self._has_failed = False
 
     async def run(self) -> list[_Done]:
-        """The result for each key.
+        """The result for each key, in order.
 
         Raises:
-            Refused: the first request was rejected as a whole, so nothing was done.
+            Refused: as for `each`.
             BulkError: any other failure.
         """
-        for page in _pages(self._entries(), distinct=not self._is_read):
-            if len(page[0].item) >= _PAGE_BYTES_MAX:
-                await self._alone(page[0])
-            elif not await self._send(page):
-                break
-            self._is_begun = True
-        results: list[Any] = self._results
+        self._given = list(self._given)  # so that an iterator cannot raise after some writes
+        results: list[Any] = [None] * len(self._given)
+        async for entry, result in self.each():
+            results[entry.place] = result
         if any(isinstance(result, DynamoError) for result in results):
             raise BulkError(results, is_read=self._is_read)
         return results
 
-    def _entries(self) -> Iterator[Entry]:
-        for place, one in enumerate(self._given):
-            try:
-                yield Entry(place, *self._operation.encode(one))
-            except BadRequest as error:
-                self._results[place] = error
+    async def each(self) -> AsyncIterator[tuple[Entry[_Given], _Done | DynamoError]]:
+        """Each key with its result, as they come. Only one answer is held at a time.
 
-    async def _send(self, page: Sequence[Entry]) -> bool:
-        """Get a result for each key of a page. Returns False if a request failed as a whole."""
-        deadline_s, attempts = time.monotonic() + self._timeout_s, self._shared.endpoints
-        while page and (left_s := deadline_s - time.monotonic()) > 0:
+        Raises:
+            Refused: the first request was rejected as a whole, so nothing was done.
+        """
+        page: list[Entry[_Given]] = []
+        names: set[bytes] = set()  # of writes: a retry must not reorder those of one key
+        size_bytes = 0
+        for place, given in enumerate(self._given):
+            try:
+                entry = Entry(place, given, *self._operation.encode(given))
+            except BadRequest as error:
+                yield Entry(place, given), error
+                continue
+            size_bytes += len(entry.item) + 1
+            if size_bytes > _PAGE_BYTES_MAX or len(page) == KEYS_MAX or entry.name in names:
+                async for done in self._send(page):
+                    yield done
+                page, names, size_bytes = [], set(), len(entry.item) + 1
+            page.append(entry)
+            if not self._is_read:
+                names.add(entry.name)
+        async for done in self._send(page):
+            yield done
+
+    async def _send(
+        self, page: list[Entry[_Given]]
+    ) -> AsyncIterator[tuple[Entry[_Given], _Done | DynamoError]]:
+        """The results of a page, which takes further requests if keys fail or do not fit."""
+        if page and len(page[0].item) >= _PAGE_BYTES_MAX:
+            yield await self._alone(page.pop())
+        left_s, endpoints = self._timeout_s, self._shared.endpoints
+        while page:
+            began_s = time.monotonic()
             try:
                 results = await self._exchange(page, left_s)
             except DynamoError as error:
                 is_wrong = isinstance(error, Refused) and not isinstance(error, RateLimited)
                 if is_wrong and not self._is_begun:
                     raise
+                self._has_failed = True
                 for entry in page:
-                    self._results[entry.place] = error
-                return False
+                    yield entry, error
+                return
             self._is_begun = True
-            failed, left_out = self._keep(page, results)
-            if len(left_out) == len(page):
-                await self._alone(left_out.pop(0))
-            if left_out:  # a further part of the answer, which has its own time
-                deadline_s = time.monotonic() + self._timeout_s
-            attempts -= bool(failed)
-            page = [*left_out, *(failed if attempts > 0 else ())]
-        return True
-
-    def _keep(
-        self, page: Sequence[Entry], results: Sequence[Result]
-    ) -> tuple[list[Entry], list[Entry]]:
-        """Store results. Returns the keys for another endpoint, and those that did not fit."""
-        failed, left_out = [], []
-        for entry, result in zip(page, results, strict=True):
-            try:
-                if result.error is not None:
-                    raise _error_of(result, is_read=self._is_read)
-                self._results[entry.place] = self._operation.decode(result)
-            except DynamoError as error:
-                self._results[entry.place] = error.with_traceback(None)
-                if result.status == 503 and error.definite:
+            left_s, endpoints = left_s - (time.monotonic() - began_s), endpoints - 1
+            failed, left_out = [], []
+            for entry, result in zip(page, results, strict=True):
+                if result.status == 503 and result.definite and endpoints > 0 and left_s > 0:
                     failed.append(entry)
                 elif result.status == 413 and self._is_read:
                     left_out.append(entry)
-        return failed, left_out
+                else:
+                    yield entry, self._decoded(result)
+            if len(left_out) == len(page):
+                yield await self._alone(left_out.pop(0))
+            if left_out:  # the rest of the answer has its own time
+                left_s = self._timeout_s
+            page = failed + left_out
 
-    async def _exchange(self, page: Sequence[Entry], timeout_s: float) -> list[Result]:
+    def _decoded(self, result: Result) -> _Done | DynamoError:
+        if result.error is not None:
+            return _error_of(result, is_read=self._is_read)
+        try:
+            return self._operation.decode(result)
+        except DynamoError as error:
+            return error
+
+    async def _exchange(self, page: Sequence[Entry[_Given]], timeout_s: float) -> list[Result]:
+        self._check_no_failure()
         request = Request(
             method="POST",
             path=self._path,
@@ -169,36 +188,22 @@ class Pages(Generic[_Given, _Done]):
             raise BadAnswer(f"{len(results)} results for {len(page)} keys", definite=self._is_read)
         return results
 
-    async def _alone(self, entry: Entry) -> None:
+    async def _alone(self, entry: Entry[_Given]) -> tuple[Entry[_Given], _Done | DynamoError]:
+        self._is_begun = True
         try:
-            self._results[entry.place] = await self._operation.alone(self._given[entry.place])
+            self._check_no_failure()
+            return entry, await self._operation.alone(entry.given)
         except DynamoError as error:
-            self._results[entry.place] = error
+            return entry, error
+
+    def _check_no_failure(self) -> None:
+        if self._has_failed:
+            raise Unreachable("not sent, because an earlier request failed")
 
 
 def key_bytes(key: Name) -> bytes:
     """A caller's key as bytes. Raises `BadRequest` if it is none."""
     return check_key(name_bytes(key))
-
-
-def _pages(entries: Iterable[Entry], *, distinct: bool) -> Iterator[list[Entry]]:
-    """Pages within the limits of a request; an entry that exceeds them has a page of its own.
-
-    With `distinct`, no page has a key twice, so that a retry cannot reorder its writes.
-    """
-    page: list[Entry] = []
-    names: set[bytes] = set()
-    size_bytes = 0
-    for entry in entries:
-        size_bytes += len(entry.item) + 1
-        if page and (size_bytes > _PAGE_BYTES_MAX or len(page) == KEYS_MAX or entry.name in names):
-            yield page
-            page, names, size_bytes = [], set(), len(entry.item) + 1
-        page.append(entry)
-        if distinct:
-            names.add(entry.name)
-    if page:
-        yield page
 
 
 def _error_of(result: Result, *, is_read: bool) -> DynamoError:

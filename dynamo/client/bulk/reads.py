@@ -1,6 +1,7 @@
 """Reads of many keys."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
 
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bulk.pages import Operation, Pages, key_bytes
@@ -11,16 +12,18 @@ from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.bulk import Item, Result, Sibling, text_or_binary, to_json, value_of
 from dynamo.core.values import Value
 
+_Key = TypeVar("_Key", bound=Name)
 
-async def get_many(
+
+def read_pages(
     requests: BucketRequests,
-    keys: Iterable[Name],
+    keys: Iterable[_Key],
     options: ReadOptions,
     codec: Codec[T],
     resolve: Resolver[T] | None,
     get: Callable[..., Awaitable[Found[T]]],
-) -> list[Found[T]]:
-    """See `BucketClient.get_many`; `get` reads one key."""
+) -> Pages[_Key, Found[T]]:
+    """The requests that read these keys; `get` reads one."""
 
     def decode(result: Result) -> Found[T]:
         siblings = result.values or ()
@@ -33,8 +36,10 @@ async def get_many(
             codec=codec,
         )
 
-    operation = Operation("get", ReadOptions, _encode, decode, lambda key: get(key, **options))
-    return await Pages(requests, operation, keys, options).run()
+    operation: Operation[_Key, Found[T]] = Operation(
+        "get", ReadOptions, _encode, decode, lambda key: get(key, **options)
+    )
+    return Pages(requests, operation, keys, options)
 
 
 def _encode(key: Name) -> tuple[bytes, bytes]:

@@ -10,7 +10,7 @@ from dynamo.client.codecs import Codec, encoded
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
-from dynamo.core.bulk import DeleteItem, Result, put_item_of, text_or_binary, to_json
+from dynamo.core.bulk import DeleteItem, PutItem, Result, fields_of, text_or_binary, to_json
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.errors import BadRequest
 
@@ -46,7 +46,10 @@ async def put_many(
         if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
-        return name, to_json(put_item_of(name, encoded(value, codec), _token(context), ttl_s))
+        text, binary = text_or_binary(name)
+        item = PutItem(text, binary, *fields_of(encoded(value, codec)))
+        item.ttl_s, item.context = ttl_s, _token(context)
+        return name, to_json(item)
 
     def alone(given: tuple[Name, Any] | Put) -> Awaitable[None]:
         key, value, context, ttl_s = _as_put(given)

@@ -9,11 +9,12 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from typing import cast
 
 from dynamo.api.api import Api
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import form_for
-from dynamo.http.parameters import parse_query, timeout_of
+from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
 from dynamo.http.paths import Style, Target
 from dynamo.http.reply import (
     CHANGED,
@@ -113,7 +114,8 @@ class Buckets:
         if not lists:
             lists_nothing = target.style is Style.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
-        pages = self._buckets.keys(bucket, timeout_s)
+        asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
+        pages = self._buckets.keys(bucket, timeout_s, asked)
         if wanted == "true":
             return await self._whole("keys", pages, first)
         return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))

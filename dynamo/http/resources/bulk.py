@@ -193,7 +193,7 @@ def _delete_of(item: DeleteItem, _now_ms: int) -> Delete:
     return Delete(check_key(item.name()), _context_of(item))
 
 
-def _context_of(item: DeleteItem) -> Context | None:
+def _context_of(item: PutItem | DeleteItem) -> Context | None:
     try:
         return None if item.context is None else decode_context(item.context)
     except CodecError as error:

@@ -80,7 +80,7 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         f"list{style}Keys",
         "List the keys of a bucket; without `keys` the answer is an empty object.",
         _listed("KeyList"),
-        ("keys", "timeout"),
+        ("keys", "sloppy_quorum", "timeout"),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )

@@ -1,0 +1,256 @@
+"""The arguments and help of `dynamo import` and `dynamo export`, and their course."""
+
+import codecs
+import io
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+
+from dynamo.bench.options import FiniteRange, asks_nodes, credentials
+from dynamo.client.errors import Denied
+from dynamo.client.paths import Quorum
+from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.commands import key_options as options
+from dynamo.commands.ask import write_options
+from dynamo.commands.dump_requests import Progress
+from dynamo.commands.key_options import examples
+from dynamo.commands.transfer.exporting import list_into, read_listed
+from dynamo.commands.transfer.files import errors_of, opened, read_entries, whole_file
+from dynamo.commands.transfer.importing import Done, Importer
+from dynamo.commands.transfer.json_lines import line_of
+from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.records import Entry, Layout, Record, records_of
+from dynamo.commands.transfer.summary import Summary
+from dynamo.commands.transfer.tables import header_row, row_of
+from dynamo.core.reports.wording import many
+from dynamo.errors import BadRequest
+
+_REQUEST_S: Final = 60.0
+_PIPE_STEP: Final = 100_000
+_FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
+
+_bucket = click.argument("name", metavar="BUCKET")
+_retry = click.option(
+    "--retry",
+    "retry_s",
+    type=FiniteRange(min=0),
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to try again while nodes fail.",
+)
+
+
+def _format(default: str) -> Callable[[options.Command], options.Command]:
+    said = f"Default: by the file's name, else {default}."
+    return click.option("--format", "form", type=click.Choice(["jsonl", "csv"]), help=said)
+
+
+def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
+    try:
+        io.TextIOWrapper(io.BytesIO(), given)
+    except (LookupError, ValueError):
+        raise click.BadParameter(f"{given!r} is no encoding such as utf-8 or cp1252.") from None
+    return given
+
+
+@click.command(
+    "import",
+    epilog=examples(
+        "dynamo import fruit fruit.jsonl",
+        "dynamo import users users.csv --key email --replace",
+        "zcat fruit.jsonl.gz | dynamo import fruit -",
+    ),
+)
+@asks_nodes
+@options.bucket_type
+@click.option("--key", metavar="FIELD", help="Store each record as JSON, under this field of it.")
+@click.option("--value", metavar="FIELD", help="With --key: store only this field.")
+@click.option("--replace", is_flag=True, help="Overwrite keys that have a value, or siblings.")
+@_format("by its first line")
+@click.option("--encoding", callback=_encoding, help="Of a file that is not UTF-8 or UTF-16.")
+@options.ttl
+@options.w
+@_retry
+@_bucket
+@click.argument(
+    "path",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
+)
+def import_(
+    urls: list[str],
+    bucket_type: str,
+    key: str | None,
+    value: str | None,
+    replace: bool,
+    form: str | None,
+    encoding: str | None,
+    ttl_s: float | None,
+    w: Quorum | None,
+    retry_s: float,
+    name: str,
+    path: Path,
+) -> None:
+    """Load keys from a JSON Lines or CSV file.
+
+    Each record of FILE (`-` for standard input) has a key and a value, as `dynamo export` writes
+    them. For any other records, name the key's field or column with --key.
+
+    Keys that have a value in BUCKET are skipped and counted, so an import can be run again. A file
+    is checked before anything is stored; a pipe is stored up to its first wrong line.
+    """
+    if value is not None and key is None:
+        raise click.UsageError("--value needs --key")
+    layout = None if key is None else Layout(key, value)
+    read = partial(
+        read_entries,
+        form=form or _FORMATS.get(path.suffix.lower()),
+        encoding=encoding,
+        layout=layout,
+    )
+    with errors_of(path), opened(path) as file, _client(urls) as client:
+        bucket = client.bucket(name, bucket_type=bucket_type)
+        storable = _check_for(bucket)
+        total = None
+        if file.seekable():
+            start, size_bytes = file.tell(), file.seek(0, io.SEEK_END)
+            file.seek(start)
+            total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
+            file.seek(start)
+        importer = Importer(bucket, write_options(w, ttl_s), replaces=replace, retry_s=retry_s)
+        _import(importer, storable(read(file, Progress.say)), total)
+
+
+def _import(importer: Importer, entries: Iterable[Entry], total: int | None) -> None:
+    summary, progress = Summary(), Progress("importing", total or 1)
+
+    def tell(page: list[Done]) -> bool:
+        before = summary.total
+        summary.add(page)
+        if total is not None:
+            progress.at(summary.total, summary.total)
+        elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # its end is not known
+            Progress.say(f"importing: {many(summary.total, 'key')}")
+        return not summary.failed
+
+    try:
+        importer.run(entries, tell)
+    finally:
+        for line in summary.lines():
+            Progress.say(line, err=False)
+    if summary.failed:
+        raise click.ClickException(summary.failure())
+
+
+def _checked(entries: Iterable[Entry], file: io.BufferedReader, size_bytes: int) -> int:
+    count, progress = 0, Progress("checking", size_bytes or 1)
+    try:
+        for count, _ in enumerate(entries, start=1):
+            if not count % 1000:
+                progress.at(file.tell(), count)
+    except BadLine as error:
+        error.add_note("Nothing was imported.")
+        raise
+    return count
+
+
+def _check_for(bucket: SyncBucketClient) -> Callable[[Iterable[Entry]], Iterator[Entry]]:
+    """A filter that raises at an entry which the bucket would not keep whole."""
+    try:
+        properties = bucket.properties()
+    except Denied as error:
+        if error.status != 403:
+            raise
+        properties, no_siblings = {}, f"the bucket's properties cannot be read ({error})"
+    else:
+        no_siblings = "the bucket would keep only one: it needs allow_mult, and no last_write_wins"
+    if properties.get("datatype"):
+        raise BadRequest("this bucket holds data types: use `dynamo dump` and `dynamo restore`")
+    keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
+
+    def storable(entries: Iterable[Entry]) -> Iterator[Entry]:
+        for entry in entries:
+            if len(entry.siblings) > 1 and not keeps_siblings:
+                raise BadLine(entry.line, f"its key has siblings, and {no_siblings}")
+            yield entry
+
+    return storable
+
+
+@click.command(
+    epilog=examples(
+        "dynamo export fruit fruit.jsonl",
+        "dynamo export fruit fruit.csv --separator ';'",
+        "dynamo export fruit - | gzip > fruit.jsonl.gz",
+    )
+)
+@asks_nodes
+@options.bucket_type
+@_format("jsonl")
+@click.option(
+    "--separator",
+    type=click.Choice([",", ";", "tab"]),
+    help="Of CSV. Default: a comma, or a tab in a .tsv file.",
+)
+@_retry
+@_bucket
+@click.argument(
+    "path",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, allow_dash=True, readable=False, path_type=Path),
+)
+def export(
+    urls: list[str],
+    bucket_type: str,
+    form: str | None,
+    separator: str | None,
+    retry_s: float,
+    name: str,
+    path: Path,
+) -> None:
+    """Save the keys of a bucket as JSON Lines or CSV.
+
+    FILE (`-` for standard output) gets a record for each value in BUCKET, in no order, and one for
+    each sibling. `dynamo import` reads it back. For a backup use `dynamo dump`.
+    """
+    suffix, head = path.suffix.lower(), b""
+    if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
+        raise click.UsageError(f"cannot write {suffix} files: name a .csv or .jsonl file, or `-`")
+    render: Callable[[Record], bytes] = line_of
+    if (form or _FORMATS.get(suffix)) == "csv":
+        between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
+        # Without the mark Excel does not read UTF-8; the programs of a pipe do not expect it.
+        head = (b"" if str(path) == "-" else codecs.BOM_UTF8) + header_row(between)
+        render = partial(row_of, separator=between)
+    elif separator is not None:
+        raise click.UsageError("--separator needs a .csv file, or --format csv")
+    keys = conflicts = 0
+    with (
+        errors_of(path),
+        whole_file(path) as file,
+        tempfile.TemporaryFile() as spool,
+        _client(urls) as client,
+    ):
+        bucket = client.bucket(name, bucket_type=bucket_type)
+        progress = Progress("exporting", list_into(spool, bucket))
+        file.write(head)
+        for key, found in read_listed(spool, bucket, retry_s):
+            file.writelines(map(render, records_of(key, found, datetime.now(UTC))))
+            keys += bool(found.siblings)
+            conflicts += len(found.siblings) > 1
+            progress.at(keys, keys)
+    Progress.say(f"exported {many(keys, 'key')}", err=str(path) == "-")
+    if conflicts:
+        Progress.say(
+            f"{many(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
+        )
+
+
+def _client(urls: list[str]) -> SyncClient:
+    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **credentials())

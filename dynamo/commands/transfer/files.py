@@ -1,0 +1,80 @@
+"""Opens the file of an import or export, and reads one in either format."""
+
+import contextlib
+import io
+import itertools
+import os
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import IO, cast
+
+import click
+
+from dynamo.commands.transfer.json_lines import read_json_lines
+from dynamo.commands.transfer.lines import lines_of
+from dynamo.commands.transfer.records import Entry, Layout, entries_of
+from dynamo.commands.transfer.tables import read_table
+
+
+def read_entries(
+    file: io.BufferedReader,
+    note: Callable[[str], None],
+    *,
+    form: str | None,
+    encoding: str | None,
+    layout: Layout | None,
+) -> Iterator[Entry]:
+    """The entries of a file in this format; if None, in the one that its first line suggests.
+
+    Raises:
+        BadLine: a line cannot be imported.
+    """
+    lines = itertools.dropwhile(lambda line: not line[1].strip(), lines_of(file, encoding))
+    if (first := next(lines, None)) is None:
+        return iter(())
+    again = itertools.chain([first], lines)
+    if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
+        return entries_of(read_json_lines(again, layout))
+    return entries_of(read_table(again, layout, note))
+
+
+@contextlib.contextmanager
+def whole_file(path: Path) -> Iterator[IO[bytes]]:
+    """A file that takes the place of `path` at the end; `-`, pipes and devices as they are."""
+    if str(path) == "-":
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+    elif path.exists() and not path.is_file():
+        with path.open("wb") as file:
+            yield file
+    else:
+        path = path.resolve()
+        descriptor, partial_name = tempfile.mkstemp(".partial", f"{path.name}.", path.parent)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                yield file
+                file.flush()
+                os.fsync(descriptor)
+            Path(partial_name).replace(path)
+        finally:
+            Path(partial_name).unlink(missing_ok=True)
+
+
+def opened(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:
+    """A file to read; `-` is standard input."""
+    if str(path) == "-":
+        return contextlib.nullcontext(io.BufferedReader(cast("io.RawIOBase", sys.stdin.buffer)))
+    return path.open("rb")
+
+
+@contextlib.contextmanager
+def errors_of(path: Path) -> Iterator[None]:
+    """Name the file in an error of the system. Those of standard output are left to `cli.py`."""
+    try:
+        yield
+    except OSError as error:
+        if str(path) == "-":
+            raise
+        raise click.ClickException(f"cannot use {path}: {error.strerror}") from error

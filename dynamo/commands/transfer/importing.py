@@ -1,0 +1,152 @@
+"""Stores the entries of a file: each page of keys is read, and then written with those contexts.
+
+So an import replaces only what it has seen, and a write at the same time becomes a sibling. Pages
+overlap in time unless they share a key, which makes the lines of one key take effect in order.
+"""
+
+import enum
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from typing import Final
+
+from dynamo.client.bulk.writes import Put
+from dynamo.client.options import PutOptions
+from dynamo.client.paths import name_bytes
+from dynamo.client.sync_client import SyncBucketClient
+from dynamo.client.values import Context, Found
+from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.retries import each_of, patiently
+from dynamo.core.codec import encode_context
+from dynamo.core.lifetimes import TTL_S_MIN
+from dynamo.core.values import Value
+from dynamo.errors import DynamoError
+
+PAGE_KEYS: Final = 500
+PAGE_BYTES: Final = 2**20
+PAGES_AT_ONCE: Final = 3
+"""Their keys take about a third of a node's default `requests_in_flight_max`."""
+
+_NOTHING_SEEN: Final = Context(encode_context({}))
+
+
+class Outcome(enum.Enum):
+    """What became of an entry."""
+
+    NEW = enum.auto()
+    REPLACED = enum.auto()
+    RESOLVED = enum.auto()  # it replaced siblings
+    EQUAL = enum.auto()
+    KEPT = enum.auto()  # the key has another value, which stays
+    EXPIRED = enum.auto()
+
+
+Done = tuple[Entry, Outcome | DynamoError]
+
+
+class Importer:
+    """Imports into one bucket."""
+
+    def __init__(
+        self, bucket: SyncBucketClient, options: PutOptions, *, replaces: bool, retry_s: float
+    ) -> None:
+        # Stand-ins alone cannot tell whether a key exists.
+        self._get = partial(bucket.get_each, pr=1)
+        self._put = each_of(partial(bucket.put_many, **options))
+        self._delete = each_of(
+            partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
+        )
+        self._replaces = replaces
+        self._retry_s = retry_s
+
+    def run(self, entries: Iterable[Entry], tell: Callable[[list[Done]], bool]) -> None:
+        """Import, and `tell` the outcomes of each page, in order, until that returns False.
+
+        All pages that were begun are told, also if `entries` raises.
+        """
+        at_work: deque[tuple[Sequence[bytes], Future[list[Done]]]] = deque()
+        with ThreadPoolExecutor(PAGES_AT_ONCE) as threads:
+            try:
+                for page in _pages(entries):
+                    while len(at_work) == PAGES_AT_ONCE or not all(
+                        page.keys().isdisjoint(keys) for keys, _ in at_work
+                    ):
+                        if not tell(at_work.popleft()[1].result()):
+                            return
+                    at_work.append(([*page], threads.submit(self._store, page)))
+            finally:
+                for _, outcomes in at_work:
+                    tell(outcomes.result())
+
+    def _store(self, page: dict[bytes, Entry]) -> list[Done]:
+        outcomes: dict[bytes, Outcome | DynamoError] = {}
+        puts: list[tuple[int, Put]] = []
+        deletes: list[tuple[bytes, Context]] = []
+        for key, found in patiently(self._get, [*page], self._retry_s):
+            if isinstance(found, DynamoError):
+                outcomes[key] = found
+                continue
+            now_s = time.time()
+            siblings = [one for one in page[key].siblings if not _has_expired(one, now_s)]
+            outcomes[key] = self._outcome(siblings, found)
+            if outcomes[key] not in (Outcome.NEW, Outcome.REPLACED, Outcome.RESOLVED):
+                continue
+            for turn, sibling in enumerate(siblings):  # one context for all keeps them concurrent
+                if sibling.value.deleted:
+                    deletes.append((key, found.context or _NOTHING_SEEN))
+                else:
+                    put = Put(key, sibling.value, found.context, _ttl_s(sibling, now_s))
+                    puts.append((turn, put))
+        # A request takes a key only once, so the first siblings of all keys go first.
+        puts.sort(key=lambda one: one[0])
+        for put, error in patiently(self._put, [put for _, put in puts], self._retry_s):
+            if isinstance(error, DynamoError):
+                outcomes[name_bytes(put.key)] = error
+        deletes = [one for one in deletes if isinstance(outcomes[one[0]], Outcome)]
+        for (key, _), error in patiently(self._delete, deletes, self._retry_s):
+            if isinstance(error, DynamoError):
+                outcomes[key] = error
+        return [(entry, outcomes[key]) for key, entry in page.items()]
+
+    def _outcome(self, siblings: Sequence[Sibling], found: Found) -> Outcome:
+        if all(sibling.value.deleted for sibling in siblings):
+            return Outcome.EXPIRED
+        if not found.siblings:
+            return Outcome.NEW
+        if self._replaces:
+            return Outcome.REPLACED if len(found.siblings) == 1 else Outcome.RESOLVED
+        is_equal = _bodies(found.siblings) == _bodies(sibling.value for sibling in siblings)
+        return Outcome.EQUAL if is_equal else Outcome.KEPT
+
+
+def _pages(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
+    """Pages with distinct keys. If `entries` raises, the entries before that are in one too."""
+    page: dict[bytes, Entry] = {}
+    size_bytes = 0
+    try:
+        for entry in entries:
+            if len(page) == PAGE_KEYS or size_bytes >= PAGE_BYTES or entry.key in page:
+                yield page
+                page, size_bytes = {}, 0
+            page[entry.key] = entry
+            size_bytes += sum([len(sibling.value.body) for sibling in entry.siblings])
+    except DynamoError:
+        yield page
+        raise
+    yield page
+
+
+def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:
+    return Counter(None if value.deleted else value.body for value in values)
+
+
+def _has_expired(sibling: Sibling, now_s: float) -> bool:
+    return sibling.expires_at_s is not None and sibling.expires_at_s - now_s < TTL_S_MIN
+
+
+def _ttl_s(sibling: Sibling, now_s: float) -> float | None:
+    if sibling.expires_at_s is None:
+        return sibling.ttl_s
+    return round(sibling.expires_at_s - now_s, 3)

@@ -1,0 +1,78 @@
+"""The lines of a text file, however it was saved: any line ends, any encoding of Unicode."""
+
+import codecs
+import io
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.errors import BadRequest
+
+LINE_CHARS_MAX: Final = 128 * 2**20
+"""Enough for the largest object that a node takes by default, in base64."""
+
+Line = tuple[int, str]
+"""The number of a line, from 1, and its text with `\\n` at its end, unless the file lacks it."""
+
+_MARKS: Final = {  # those of UTF-32 first: one begins like that of UTF-16
+    codecs.BOM_UTF32_LE: "utf-32-le",
+    codecs.BOM_UTF32_BE: "utf-32-be",
+    codecs.BOM_UTF16_LE: "utf-16-le",
+    codecs.BOM_UTF16_BE: "utf-16-be",
+    codecs.BOM_UTF8: "utf-8",
+}
+
+_NO_TEXT: Final = {
+    (b"PK\x03\x04", b"\xd0\xcf\x11\xe0"): "this is a workbook or an archive: save the table as CSV",
+    (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"): (
+        "this is compressed: unpack it, as in `zcat FILE | dynamo import BUCKET -`"
+    ),
+}
+
+_UNDECODABLE: Final = "\udfff"
+"""Stands for bytes that are not of the encoding. No decoder yields it, so its line is known."""
+
+codecs.register_error("dynamo.mark", lambda error: (_UNDECODABLE, getattr(error, "end", 0)))
+
+
+class BadLine(BadRequest):
+    """A line of a file cannot be imported."""
+
+    def __init__(self, number: int, cause: object) -> None:
+        super().__init__(f"line {number}: {cause}")
+
+
+def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
+    """The lines of a file that stays open. A byte order mark goes before `encoding`.
+
+    Raises:
+        BadLine: one is too long, or not of the encoding.
+    """
+    encoding = _encoding_of(file.peek(4)[:8], encoding)
+    text = io.TextIOWrapper(file, encoding, errors="dynamo.mark")
+    try:
+        for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
+            if len(line) == LINE_CHARS_MAX:
+                raise BadLine(number, f"it has more than {LINE_CHARS_MAX} characters")
+            if _UNDECODABLE in line or "\0" in line:
+                raise BadLine(
+                    number,
+                    f"this is not text in {encoding}. Save the file as UTF-8, or name its encoding,"
+                    " such as --encoding cp1252 for Excel in Western Europe and America",
+                )
+            # Files that were joined have a mark in the middle; old programs end a file with ^Z.
+            yield number, line.lstrip("\ufeff").rstrip("\x1a")
+    finally:
+        if not file.closed:
+            text.detach()
+
+
+def _encoding_of(start: bytes, named: str | None) -> str:
+    for starts, cause in _NO_TEXT.items():
+        if start.startswith(starts):
+            raise BadLine(1, cause)
+    for mark, encoding in _MARKS.items():
+        if start.startswith(mark):
+            return encoding
+    if named is None and b"\0" in start[:2]:  # a file of either format begins with ASCII
+        return "utf-16-le" if start[0] else "utf-16-be"
+    return named or "utf-8"

@@ -1,0 +1,125 @@
+"""What a file says of one value, in either format, and the writes that follow from it."""
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from dynamo.client.values import Found
+from dynamo.commands.transfer.lines import BadLine
+from dynamo.core.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
+from dynamo.core.ids import check_key
+from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
+
+JSON_TYPE: Final = "application/json"
+SIBLINGS_MAX: Final = 10_000
+
+OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
+
+_TOMBSTONE: Final = Value(body=b"", deleted=True)
+_DATATYPE: Final = "application/riak_"
+
+
+class Record(ValueItem):
+    """One value with its key. It has the fields of a bulk request, and these:
+
+    Attributes:
+        expires_at: an instant, so that a value lives no longer for having been exported.
+        siblings: if the key has several, their number. Their records follow each other.
+        deleted: this sibling is a tombstone.
+    """
+
+    expires_at: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+    siblings: Annotated[int, msgspec.Meta(ge=1, le=SIBLINGS_MAX)] = 1
+    deleted: bool = False
+
+
+class Layout(NamedTuple):
+    """The fields that the user names, in a file that is not made of `Record`s.
+
+    Attributes:
+        value: None if the whole record is the value.
+    """
+
+    key: str
+    value: str | None
+
+
+class Sibling(NamedTuple):
+    """A value to import, or a tombstone. It expires by at most one of the two times."""
+
+    value: Value
+    expires_at_s: float | None = None
+    ttl_s: float | None = None
+
+
+class Entry(NamedTuple):
+    """All that a file has for a key, from this line on."""
+
+    line: int
+    key: bytes
+    siblings: list[Sibling]
+
+
+def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
+    """Check records, and join those that are siblings.
+
+    Raises:
+        BadLine: one cannot be stored, or siblings are missing.
+    """
+    entry, count = Entry(0, b"", []), 0
+    for line, record in records:
+        try:
+            key, sibling = check_key(record.name()), _sibling_of(record)
+        except BadRequest as error:
+            raise BadLine(line, error) from None
+        if len(entry.siblings) == count:
+            entry, count = Entry(line, key, []), record.siblings
+        elif (key, record.siblings) != (entry.key, count):
+            break
+        entry.siblings.append(sibling)
+        if len(entry.siblings) == count:
+            yield entry
+    if len(entry.siblings) < count:
+        raise BadLine(
+            entry.line,
+            f"its key has {count} siblings, but only {len(entry.siblings)} in a row. If you removed"
+            " the others on purpose, correct `siblings`",
+        )
+
+
+def _sibling_of(record: Record) -> Sibling:
+    if record.deleted:
+        if record.siblings == 1:
+            raise BadRequest("only one of several siblings can be deleted; remove this record")
+        return Sibling(_TOMBSTONE)
+    value = value_of(record)
+    check_metadata(value)
+    if value.content_type.startswith(_DATATYPE):
+        raise BadRequest("data types cannot be imported: use `dynamo dump` and `dynamo restore`")
+    if record.ttl_s is not None:
+        if record.expires_at is not None:
+            raise BadRequest("give either ttl_s or expires_at")
+        if wrong := lifetime_errors({"ttl_s": record.ttl_s}):
+            raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+    at_s = None if record.expires_at is None else record.expires_at.timestamp()
+    return Sibling(value, at_s, record.ttl_s)
+
+
+def records_of(key: bytes, found: Found, now: datetime) -> Iterator[Record]:
+    """A record for each sibling that a read has just shown."""
+    text, binary = text_or_binary(key)
+    count = len(found.siblings)
+    for value, ttl_s in zip(found.siblings, found.ttls_s, strict=True):
+        if value.deleted:
+            yield Record(text, binary, siblings=count, deleted=True)
+            continue
+        record = Record(text, binary, *fields_of(value))
+        record.siblings = count
+        if ttl_s is not None:
+            at_s = round(now.timestamp() + ttl_s, 3)
+            record.expires_at = datetime.fromtimestamp(at_s, now.tzinfo)
+        yield record

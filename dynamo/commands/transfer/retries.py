@@ -1,0 +1,57 @@
+"""Repeats the keys of a bulk request that surely had no effect, while the cause may pass."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, TypeVar
+
+from dynamo.client.errors import BulkError, RateLimited, Unsupported
+from dynamo.errors import BadRequest, DynamoError
+
+PAUSE_S: Final = 0.5
+
+_Item = TypeVar("_Item")
+_Done = TypeVar("_Done")
+
+
+def patiently(
+    request: Callable[[Sequence[_Item]], Iterable[tuple[_Item, _Done | DynamoError]]],
+    items: Sequence[_Item],
+    retry_s: float,
+) -> Iterator[tuple[_Item, _Done | DynamoError]]:
+    """Each item with its last result. It gives up when none has succeeded for `retry_s`.
+
+    A rate limit is waited for however long it takes.
+    """
+    until_s = time.monotonic() + retry_s
+    while items:
+        again, is_late = [], time.monotonic() >= until_s
+        for item, result in request(items):
+            if isinstance(result, RateLimited) or (_may_pass(result) and not is_late):
+                again.append(item)
+            else:
+                yield item, result
+        if again:
+            time.sleep(PAUSE_S)
+        if len(again) < len(items):
+            until_s = time.monotonic() + retry_s
+        items = again
+
+
+def each_of(
+    write: Callable[[Sequence[_Item]], object],
+) -> Callable[[Sequence[_Item]], Iterable[tuple[_Item, Any]]]:
+    """`put_many` or `delete_many` as a request for `patiently`."""
+
+    def request(items: Sequence[_Item]) -> Iterable[tuple[_Item, Any]]:
+        try:
+            write(items)
+        except BulkError as error:
+            return zip(items, error.results, strict=True)
+        return [(item, None) for item in items]
+
+    return request
+
+
+def _may_pass(result: object) -> bool:
+    is_definite = isinstance(result, DynamoError) and result.definite
+    return is_definite and not isinstance(result, BadRequest | Unsupported)

@@ -1,0 +1,75 @@
+"""What `dynamo import` tells of the entries that it has stored, left alone, or could not store."""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.commands.ask import one_line
+from dynamo.commands.transfer.importing import Done, Outcome
+from dynamo.core.reports.wording import many
+from dynamo.errors import DynamoError
+
+_NAMED_MAX: Final = 5
+_WRITTEN: Final = (Outcome.NEW, Outcome.REPLACED, Outcome.RESOLVED)
+
+
+class Summary:
+    """Counts outcomes.
+
+    Attributes:
+        total: entries so far.
+        failed: those with an error.
+    """
+
+    def __init__(self) -> None:
+        self.total = self.failed = 0
+        self._counts = Counter[Outcome]()
+        self._with_siblings = 0
+        self._first_lines: dict[Outcome, list[int]] = {Outcome.KEPT: [], Outcome.RESOLVED: []}
+        self._errors: list[str] = []
+
+    def add(self, page: list[Done]) -> None:
+        """Count a page."""
+        self.total += len(page)
+        for entry, outcome in page:
+            if isinstance(outcome, DynamoError):
+                self.failed += 1
+                if self.failed <= _NAMED_MAX:
+                    key = one_line(entry.key.decode(errors="surrogateescape"))
+                    doubt = "" if outcome.definite else "; it may be stored anyway"
+                    self._errors.append(f"line {entry.line}, key {key:.80}: {outcome}{doubt}")
+                continue
+            self._counts[outcome] += 1
+            self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
+            if outcome in self._first_lines and self._counts[outcome] <= _NAMED_MAX:
+                self._first_lines[outcome].append(entry.line)
+
+    def lines(self) -> Iterator[str]:
+        """The number of keys that were written, and a line for each other thing that happened."""
+        counts = self._counts
+        yield f"imported {many(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
+        if replaced := counts[Outcome.REPLACED] + counts[Outcome.RESOLVED]:
+            yield f"{many(replaced, 'key')} had a value, which is replaced"
+        if resolved := counts[Outcome.RESOLVED]:
+            yield f"{many(resolved, 'key')} of these had siblings: {self._where(Outcome.RESOLVED)}"
+        if self._with_siblings:
+            yield f"{many(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
+        if counts[Outcome.EQUAL]:
+            yield f"skipped {many(counts[Outcome.EQUAL], 'key')} with the same value"
+        if counts[Outcome.KEPT]:
+            yield (
+                f"skipped {many(counts[Outcome.KEPT], 'key')} with another value, which --replace"
+                f" would overwrite: {self._where(Outcome.KEPT)}"
+            )
+        if counts[Outcome.EXPIRED]:
+            yield f"skipped {many(counts[Outcome.EXPIRED], 'expired key')}"
+
+    def failure(self) -> str:
+        """Why the import stopped."""
+        stopped = f"stopped, because {many(self.failed, 'key')} failed; run it again to go on"
+        return "\n".join([stopped, *self._errors])
+
+    def _where(self, outcome: Outcome) -> str:
+        lines, count = self._first_lines[outcome], self._counts[outcome]
+        more = ", ..." if count > len(lines) else ""
+        return f"{'line' if count == 1 else 'lines'} {', '.join(map(str, lines))}{more}"

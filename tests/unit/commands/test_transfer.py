@@ -1,0 +1,138 @@
+"""`dynamo import` and `dynamo export` against a real node."""
+
+import json
+import os
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo import TEXT, Client, RateLimited, Value
+from dynamo.client.errors import Lost, Unreachable
+from dynamo.commands.transfer import importing, retries
+from tests.unit.commands.running import run
+from tests.unit.http.nodes import add_members, running
+from tests.unit.http.talk import serving
+
+
+@pytest.fixture
+async def at():
+    async with running(object_bytes_max=1000) as node, serving(node) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        async with Client([url]) as client:
+            yield SimpleNamespace(url=url, node=node, client=client)
+
+
+@pytest.fixture
+def file(tmp_path):
+    def write(text):
+        (tmp_path / "in").write_text(text)
+        return str(tmp_path / "in")
+
+    return write
+
+
+async def contents(bucket):
+    keys = sorted([key async for key in bucket.list_keys()])
+    return dict(zip(keys, await bucket.get_many(keys), strict=True))
+
+
+async def texts(at, bucket_type="default"):
+    bucket = at.client.bucket("b", bucket_type=bucket_type, codec=TEXT)
+    return {key: sorted(found.values) for key, found in (await contents(bucket)).items()}
+
+
+@pytest.mark.parametrize("name", ["out.jsonl", "out.csv", "out.tsv"])
+async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, name):
+    source, copy = (at.client.bucket(bucket, bucket_type="multi") for bucket in "ab")
+    described = Value(body=b"=1", content_type="a/b", meta=(("by", "me"),))
+    await source.put_many([(b"\xff", b"\0"), ("m", described), ("two", b"1"), ("two", b"2")])
+    await source.put("timed", b"", ttl_s=3600)
+    seen = await source.put_returning("half", b"old")
+    await source.put("half", b"new")
+    await source.delete("half", context=seen.context)
+    path = str(tmp_path / name)
+    assert (await run(at, "export", "--type", "multi", "a", path)).exit_code == 0
+    for _ in range(2):
+        assert (await run(at, "import", "--type", "multi", "b", path)).exit_code == 0
+    before, after = await contents(source), await contents(copy)
+    assert (len(before), after.keys()) == (5, before.keys())
+    for key, found in after.items():
+        assert {replace(one, modified_at_ms=0) for one in found.siblings} == {
+            replace(one, modified_at_ms=0) for one in before[key].siblings
+        }
+        assert len(found.siblings) == len(before[key].siblings)
+    assert 3000 < after["timed"].ttl_s <= 3600.001
+    refused = await run(at, "import", "b", path)
+    assert (refused.exit_code, "allow_mult" in refused.stderr, await texts(at)) == (1, True, {})
+
+
+async def test_existing_keys_stay_unless_they_are_to_be_replaced(at, file):
+    bucket = at.client.bucket("b", bucket_type="multi", codec=TEXT)
+    await bucket.put_many([("a", "old"), ("two", "1"), ("two", "2"), ("gone", "old")])
+    await bucket.delete("gone")
+    words = "import", "--type", "multi", "b", file("key,value\na,new\ntwo,new\ngone,new\n")
+    assert "lines 2, 3" in (await run(at, *words)).stdout
+    assert await texts(at, "multi") == {"a": ["old"], "two": ["1", "2"], "gone": ["new"]}
+    assert len((await bucket.get("gone")).siblings) == 1
+    assert "line 3" in (await run(at, *words, "--replace")).stdout
+    assert await texts(at, "multi") == {"a": ["new"], "two": ["new"], "gone": ["new"]}
+
+
+async def test_the_lines_of_one_key_take_effect_in_order(at, file, monkeypatch):
+    monkeypatch.setattr(importing, "PAGE_KEYS", 2)
+    path = file("key,value\n" + "".join(f"{number % 3},{number}\n" for number in range(12)))
+    await run(at, "import", "--type", "multi", "b", path)
+    assert await texts(at, "multi") == {"0": ["0"], "1": ["1"], "2": ["2"]}
+    await run(at, "import", "--type", "multi", "b", path, "--replace")
+    assert await texts(at, "multi") == {"0": ["9"], "1": ["10"], "2": ["11"]}
+
+
+async def test_a_value_that_has_expired_since_its_export_does_not_come_back(at, file):
+    path = file("key,value,expires_at\na,old,2001-01-01T00:00:00Z\nb,new,\n")
+    await run(at, "import", "b", path)
+    assert await texts(at) == {"b": ["new"]}
+
+
+async def test_a_wrong_line_stores_nothing_of_a_file_and_all_before_it_of_a_pipe(at, file):
+    text = "key,value\na,1\nb,2,3\nc,4\n"
+    done = await run(at, "import", "b", file(text))
+    assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {})
+    reading, writing = os.pipe()
+    os.write(writing, text.encode())
+    os.close(writing)
+    done = await run(at, "import", "b", f"/dev/fd/{reading}")
+    os.close(reading)
+    assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {"a": ["1"]})
+
+
+async def test_a_key_that_fails_is_named_with_its_line(at, file):
+    done = await run(at, "import", "b", file(f"key,value\na,1\nlarge,{'x' * 2000}\n"))
+    assert (done.exit_code, done.stdout) == (1, "imported 1 key\n")
+    assert "line 3, key large" in done.stderr
+
+
+async def test_a_key_without_a_reachable_primary_is_not_taken_for_missing(at, file):
+    add_members(at.node, n2=(0, 1, 2, 3))
+    path = file("key,value\n" + "".join(f"k{number},v\n" for number in range(12)))
+    done = await run(at, "import", "b", path, "--retry", "0")
+    assert (done.exit_code, "PR-value" in done.stderr) == (1, True)
+
+
+async def test_an_export_that_fails_leaves_the_earlier_file(at, file, tmp_path):
+    await at.client.bucket("b").put("a", b"1")
+    assert json.loads((await run(at, "export", "b", "-")).stdout)["value"] == "1"
+    add_members(at.node, n2=(0, 1, 2, 3))
+    assert (await run(at, "export", "b", file("earlier"), "--retry", "0")).exit_code == 1
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["earlier"]
+
+
+def test_only_what_surely_had_no_effect_is_repeated(monkeypatch):
+    monkeypatch.setattr(retries, "PAUSE_S", 0)
+    lost = Lost("", definite=False)
+    script = {"a": [Unreachable(), None], "b": [lost], "c": [RateLimited("", 1)] * 3 + [None]}
+
+    def request(keys):
+        return [(key, script[key].pop(0)) for key in keys]
+
+    assert dict(retries.patiently(request, "abc", 60)) == {"a": None, "b": lost, "c": None}
