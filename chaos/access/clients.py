@@ -1,22 +1,23 @@
-"""Named clients of the cluster under test, and the history of what they asked and were told.
+"""Named clients of the cluster under test, and the history of their requests and answers.
 
-A client here talks to one node at a time, the one it is told to, and nobody repeats its requests
-elsewhere behind its back: what it was told is what that node said. What cannot be known stays
-unknown: a write without a clear answer is `info`, and so is whatever never returned.
+Each request goes to one given node and is never retried elsewhere, so the answer is that node's.
+A write without a clear answer, and any request that never returned, is recorded as unknown.
 """
 
+import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 from types import TracebackType
-from typing import Final, Self
+from typing import Final, Self, cast
 
 import msgspec
 
+from chaos.access.bulk import BulkBucket
 from chaos.model.modes import Conflicts, Mode
-from chaos.model.recording import Action, Operation, Outcome
+from chaos.model.recording import Action, KeyList, Operation, Outcome
 from chaos.model.values import Named, text_of
 from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
@@ -27,8 +28,6 @@ from dynamo.core.values import Value
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
 
-CONTENT_TYPE: Final = "text/plain"
-
 NEVER_RETURNED: Final = "it had not returned when the load ended"
 
 _ERROR_CHARACTERS_MAX: Final = 200
@@ -36,7 +35,7 @@ _ERROR_CHARACTERS_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """What came of one request.
+    """The result of one request.
 
     Attributes:
         index: of its operation in the history.
@@ -60,10 +59,14 @@ class History:
 
     Attributes:
         clock_s: seconds since the trial began.
+        lists: the lists of keys that were answered to their end.
+        acknowledged: set at each acknowledgement of a write; who waits for it clears it first.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.clock_s = clock_s
+        self.lists: list[KeyList] = []
+        self.acknowledged = asyncio.Event()
         self._invoked = 0
         self._returned: list[Operation] = []
         self._under_way: dict[int, Operation] = {}
@@ -71,7 +74,7 @@ class History:
         self._remarks: dict[int, str] = {}
 
     def operations(self) -> tuple[Operation, ...]:
-        """All so far, in the order of `index`; those under way as unknown, and ended now."""
+        """All operations so far, by `index`. Those in progress are unknown, and end now."""
         now_s = self.clock_s()
         cut_short = [
             msgspec.structs.replace(operation, returned_s=now_s)
@@ -86,7 +89,7 @@ class History:
         )
 
     def remark(self, index: int, note: str) -> None:
-        """Note something of an operation that has returned."""
+        """Add a note to an operation that has returned."""
         self._remarks[index] = note
 
     @property
@@ -114,7 +117,7 @@ class History:
         based_on: int | None = None,
         note: str = "",
     ) -> Operation:
-        """A request goes out now; unknown until `end` is called with it."""
+        """Record that a request is sent. Its outcome is unknown until `end` is called."""
         invoked_s = self.clock_s()
         operation = Operation(
             index=self._invoked,
@@ -150,7 +153,7 @@ class History:
         shown: tuple[str, ...] | None = None,
         shown_deleted: bool = False,
     ) -> None:
-        """A request's outcome is known."""
+        """Record the outcome of a request."""
         del self._under_way[operation.index]
         ended = msgspec.structs.replace(
             operation,
@@ -163,13 +166,14 @@ class History:
             shown_deleted=shown_deleted,
         )
         self._returned.append(ended)
+        if ended.is_write and outcome is Outcome.OK:
+            self.acknowledged.set()
 
 
 class LabClient:
     """One client, for use inside `async with`.
 
-    Whatever links and nodes do to a request ends up in its reply and in the history. Only a request
-    that makes no sense raises, for that is a fault of the lab.
+    Failures are recorded, not raised. Only an invalid request raises, which is a bug in the lab.
 
     Attributes:
         name: who it is.
@@ -189,16 +193,7 @@ class LabClient:
         timeout_s: float,
         login: CredentialOptions = NO_LOGIN,
     ) -> None:
-        """Name it; nothing is opened yet.
-
-        Args:
-            name: unique in the trial.
-            side: see above.
-            urls: node, and where this client reaches it.
-            history: takes down what it does.
-            timeout_s: see above; nodes are told a little less, so that they have the last word.
-            login: for a secure cluster.
-        """
+        """Opens nothing yet. `urls` are by node, and `login` is for a secure cluster."""
         self.name = self.base = name
         self.side = side
         self.nodes = tuple(urls)
@@ -226,13 +221,20 @@ class LabClient:
         await self._open.aclose()
 
     def lane(self, number: int) -> "LabClient":
-        """The same client, under a name of its own for one of several requests at a time."""
+        """The same client under another name, for one of several concurrent requests."""
         lane = copy.copy(self)
         lane.name = f"{self.base}.{number}"
         return lane
 
+    def in_bulk(self, mode: Mode, bucket: str, node: str) -> "LabClient":
+        """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
+        joined = cast("BucketClient", BulkBucket(self._bucket(node, mode, bucket)))
+        client = copy.copy(self)
+        client.nodes, client._buckets = (node,), {(node, mode.bucket_type, bucket): joined}
+        return client
+
     def draw_node(self, rng: Random) -> str:
-        """Somebody to ask."""
+        """A random node among those that this client may ask."""
         return rng.choice(self.nodes)
 
     async def get(
@@ -247,17 +249,10 @@ class LabClient:
         note: str = "",
         on_receipt: OnReceipt | None = None,
     ) -> Reply:
-        """Read.
+        """Read a key through `node`, with the quorum and the bucket type of `mode`.
 
-        Args:
-            mode: decides how many must answer, and the type of the bucket.
-            workload: what this is part of.
-            bucket: see `key`.
-            key: what to read.
-            node: whom to ask.
-            intended_s: when this was due; None for now.
-            note: for the record.
-            on_receipt: told what each replica did; the request then takes until all have answered.
+        `intended_s` is when the request was due; None for now. With `on_receipt` the request waits
+        for all replicas, and reports what each did.
         """
         asked = self.history.invoke(
             self,
@@ -343,7 +338,7 @@ class LabClient:
             based_on=_index(based_on),
             note=note,
         )
-        value = Value(body=written.body, content_type=CONTENT_TYPE)
+        value = Value(body=written.body, content_type=written.content_type, meta=written.meta)
         context = _context(based_on)
         door = self._bucket(node, mode, bucket, on_receipt)
         options: PutOptions = {"w": mode.w, "sloppy_quorum": mode.sloppy, "ttl_s": ttl_s}
@@ -370,8 +365,7 @@ class LabClient:
     ) -> Reply:
         """Delete what `based_on` showed.
 
-        There is no delete without a context: the node would read for itself and delete what nobody
-        was shown, so nothing could be said of what must be left.
+        A context is required. Without one, the history could not tell which values were deleted.
 
         Raises:
             BadRequest: `based_on` gave no context; there was nothing to delete.
@@ -401,17 +395,30 @@ class LabClient:
         )
         return await self._done(asked, work)
 
+    async def list_keys(self, mode: Mode, bucket: str, node: str) -> None:
+        """List a bucket. A list that fails claims nothing, and is not recorded."""
+        clock_s = self.history.clock_s
+        invoked_s = clock_s()
+        with suppress(DynamoError):
+            listing = self._bucket(node, mode, bucket).list_keys(timeout_s=self.timeout_s)
+            keys = tuple([key async for key in listing])
+            self.history.lists.append(
+                KeyList(
+                    node=node, bucket=bucket, invoked_s=invoked_s, returned_s=clock_s(), keys=keys
+                )
+            )
+
     def _bucket(
         self, node: str, mode: Mode, bucket: str, on_receipt: OnReceipt | None = None
     ) -> BucketClient:
         if on_receipt is not None:
             return self._clients[node].bucket(
-                bucket, bucket_type=str(mode.conflicts), on_receipt=on_receipt
+                bucket, bucket_type=mode.bucket_type, on_receipt=on_receipt
             )
-        which = (node, mode.conflicts, bucket)
+        which = (node, mode.bucket_type, bucket)
         if which not in self._buckets:
             client = self._clients[node]
-            self._buckets[which] = client.bucket(bucket, bucket_type=str(mode.conflicts))
+            self._buckets[which] = client.bucket(bucket, bucket_type=mode.bucket_type)
         return self._buckets[which]
 
     async def _shown(self, asked: Operation, work: Awaitable[Found]) -> Reply:
@@ -420,7 +427,7 @@ class LabClient:
             found = await work
         except DynamoError as error:
             return self._failed(asked, error)
-        shown = tuple(text_of(value.body) for value in found.values)
+        shown = tuple(text_of(one.body, one.content_type, one.meta) for one in found.values)
         # A context without a value, or beside a tombstone, covers a delete.
         is_deleted = found.context is not None and (
             not shown or len(found.siblings) > len(found.values)
@@ -457,7 +464,7 @@ class LabClient:
 
     def _failed(self, asked: Operation, error: DynamoError) -> Reply:
         if isinstance(error, BadRequest) and not isinstance(error, Refused):
-            raise error  # no node was asked: the lab does not know what it wants
+            raise error  # the client refused to send it: a bug in the lab
         outcome = Outcome.FAIL if error.definite else Outcome.INFO
         status = _status(error)
         self.history.end(

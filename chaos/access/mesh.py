@@ -5,10 +5,8 @@
         edge = await mesh.cut("halves", split((["n1", "n2"], ["n3", "n4", "n5"])), CutKind.DROP)
         edge = await mesh.heal("halves")
 
-Faults have names and stand beside each other: a latency stays while a cut comes and goes, and what
-two cuts have in common is healed with the last of them. After each change the server is asked for
-everything, and what differs from what was meant is a `MeshError`: a network that is not as it
-should be proves nothing.
+Faults have names and can overlap. A link that two faults break heals when both have ended. After
+each change all proxies are read back, and any difference from the plan is a `MeshError`.
 """
 
 import asyncio
@@ -38,14 +36,14 @@ from chaos.toxiproxy.traffic import Carried, open_connections
 from dynamo.core.ids import Address, NodeId, is_node_id
 
 _FLUSH_S: Final = 0.1
-"""What waited behind a stall has so long to flow before the stall is taken away."""
+"""Time for stalled bytes to flow before the stall is removed."""
 
 _ROUNDS_MAX: Final = 4  # two are usual where a stall ends
 _PORT_TRIES: Final = 3
 
 
 class NodePorts(NamedTuple):
-    """Where a node listens itself."""
+    """A node's own ports, behind its proxies."""
 
     node: NodeId
     rpc_port: int
@@ -53,14 +51,13 @@ class NodePorts(NamedTuple):
 
 
 class Mesh:
-    """Proxies between nodes, and between clients and nodes, on ports that stay the same.
+    """Proxies between nodes, and between clients and nodes, on fixed ports.
 
-    Its proxies have names that nobody else's have, and no others are touched.
+    Proxy names are unique, so several meshes can share a Toxiproxy server.
 
     Attributes:
-        links: all that there are.
-        bypassed: links that are not in use, since the address given for them is the node's own: a
-            deliberate sabotage, to see that the lab notices. The mesh itself does not.
+        links: all links.
+        bypassed: links that dial the node directly, to test that the lab detects a leak.
     """
 
     def __init__(
@@ -72,17 +69,10 @@ class Mesh:
         clock_s: Callable[[], float],
         bypassed: Collection[Link] = (),
     ) -> None:
-        """Nothing happens yet.
-
-        Args:
-            api: of the server.
-            nodes: all that will ever be: one that joins later dials the same addresses.
-            clients: names that no node has.
-            clock_s: a monotonic clock, for the edges of faults.
-            bypassed: see the class.
+        """Nothing starts yet. `nodes` includes those that join later; `clock_s` dates faults.
 
         Raises:
-            SettingError: a name is wrong or there twice, or a bypassed link does not exist.
+            SettingError: a name is invalid or used twice, or a bypassed link does not exist.
         """
         self._ports = {node.node: node for node in nodes}
         _require_names([node.node for node in nodes], clients)
@@ -113,7 +103,7 @@ class Mesh:
         try:
             await self._api.delete(names)
         except MeshError:
-            if exc is None:  # what went wrong before says more
+            if exc is None:  # an earlier error is the more useful one
                 raise
 
     async def _create(self) -> None:
@@ -140,11 +130,11 @@ class Mesh:
         return ProxySpec(name, Address(HOST, port), Address(HOST, upstream))
 
     def peer_addresses(self, node: NodeId) -> dict[NodeId, Address]:
-        """What the node is to dial for each of the others."""
+        """The proxy addresses at which the node reaches the others."""
         return {other: self._dialled(Link(node, other)) for other in self._ports if other != node}
 
     def url(self, client: str, node: NodeId, scheme: str = "http") -> str:
-        """Where the client is to ask the node."""
+        """The proxy address at which the client reaches the node."""
         return f"{scheme}://{self._dialled(Link(client, node))}"
 
     def _dialled(self, link: Link) -> Address:
@@ -171,7 +161,7 @@ class Mesh:
         return await self.apply(name, cut(frozenset(ways), kind, self.links))
 
     async def apply(self, name: str, effect: Effect) -> Edge:
-        """Have a fault of this name, in place of one that there is.
+        """Begin a fault, or replace the one of this name.
 
         Raises:
             SettingError: it is about links that do not exist.
@@ -182,9 +172,9 @@ class Mesh:
         return await self._change(lambda: self._effects.update({name: effect}))
 
     async def heal(self, name: str) -> Edge:
-        """End a fault; what others have in common with it stays.
+        """End a fault. Links that another fault also breaks stay broken.
 
-        Where it was a stall, what waited is let go within the edge.
+        Stalled bytes are delivered before this returns.
 
         Raises:
             SettingError: there is no such fault.
@@ -218,7 +208,7 @@ class Mesh:
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
     ) -> tuple[Edge, dict[Link, LinkState]]:
-        """Take the next steps on all links at once; when, and what the links are like then."""
+        """Apply the next steps to all links at once. Returns the time and the new states."""
         plan = _plan(actual, wanted)
         from_s = self._clock_s()
         async with together() as group:
@@ -236,7 +226,7 @@ class Mesh:
             await self._api.apply(self._specs[link].name, step)
 
     async def _read(self) -> dict[Link, LinkState]:
-        """What all links are like, as the server has them."""
+        """The state of each link, read from the server."""
         proxies = await self._api.proxies()
         found = {link: proxies.get(spec.name) for link, spec in self._specs.items()}
         states: dict[Link, LinkState] = {}
@@ -247,7 +237,7 @@ class Mesh:
         return states
 
     async def states(self) -> dict[Link, LinkState]:
-        """What all links are like, as the server has them.
+        """The state of each link, read from the server.
 
         Raises:
             MeshError: it cannot be asked, or proxies are missing.

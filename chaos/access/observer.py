@@ -1,7 +1,6 @@
-"""What can be seen of a cluster from outside, past the mesh: figures, places, states of replicas.
+"""Reads a cluster's figures, key locations and replicas, past the proxies.
 
-The lab looks at the nodes' own doors, not through the links that it breaks, so it sees both sides
-of a cut. Looking changes nothing: `/admin/local` reads one node's disk and repairs nobody.
+So the lab sees both sides of a split. `/admin/local` reads one node's disk and repairs nothing.
 """
 
 import asyncio
@@ -31,7 +30,7 @@ _T = TypeVar("_T")
 
 
 class Observer:
-    """Eyes on every node, for use inside `async with`."""
+    """A direct client of every node, for use inside `async with`."""
 
     def __init__(self, urls: Mapping[str, str], login: CredentialOptions = NO_LOGIN) -> None:
         """Name the nodes and where each serves HTTP itself."""
@@ -55,7 +54,7 @@ class Observer:
         await self._open.aclose()
 
     async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
-        """The `/stats` of the nodes that answer, numbers only, and `up`: whom they take for up."""
+        """The numbers in `/stats` of each node that answers, and how many nodes it sees `up`."""
 
         async def of(node: str) -> dict[str, float]:
             eye = self._eyes[node]
@@ -78,7 +77,7 @@ class Observer:
         return await self._named(node, "opinion", "up")
 
     async def members(self, node: str) -> frozenset[str]:
-        """Whom a node takes for a member, be it up or not.
+        """The members that a node knows, up or down.
 
         Raises:
             DynamoError: it does not answer.
@@ -151,7 +150,7 @@ class Observer:
     async def divergent(
         self, places: Iterable[Place], primaries: Mapping[Place, Sequence[str]]
     ) -> int | None:
-        """How many of the objects are not held alike by those of their primaries that answer."""
+        """How many of the objects differ between those of their primaries that answer."""
 
         async def differs(place: Place) -> bool:
             held = await self._of_each(primaries[place], lambda node: self._local(node, place))
@@ -160,6 +159,11 @@ class Observer:
         with suppress(DynamoError):
             return sum(await _few_at_once(places, differs))
         return None
+
+    async def holders(self, place: Place, nodes: Iterable[str]) -> dict[str, tuple[bool, bool]]:
+        """For each node that answers: whether it has a copy of an object, and whether a hint."""
+        found = await self._of_each(nodes, lambda node: self._local(node, place))
+        return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
 
     async def all_equal(self, nodes: Sequence[str]) -> bool:
         """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
@@ -192,7 +196,7 @@ class Observer:
             digest=cast("str | None", found["digest"]),
             values=tuple(
                 HeldValue(
-                    text=_text(str(value["body_base64"])),
+                    text=_text(str(value["body_base64"]), str(value["content_type"])),
                     deleted=value["deleted"] is True or value.get("expires_in_ms") == 0,
                     modified_at_ms=cast("int", value["modified_at_ms"]),
                 )
@@ -218,9 +222,9 @@ def _nodes(entries: object) -> tuple[str, ...]:
     return tuple(str(e["node"]) for e in cast("Sequence[Mapping[str, object]]", entries))
 
 
-def _text(body_base64: str) -> str:
+def _text(body_base64: str, content_type: str) -> str:
     try:
-        return text_of(base64.b64decode(body_base64))
+        return text_of(base64.b64decode(body_base64), content_type)
     except binascii.Error:
         return f"not base64: {body_base64[:60]}"
 
@@ -229,7 +233,7 @@ _S = TypeVar("_S")
 
 
 async def _few_at_once(items: Iterable[_S], of: Callable[[_S], Awaitable[_T]]) -> list[_T]:
-    """`of` each, in order, a few at a time."""
+    """Apply `of` to each item, a few at a time. The results are in order."""
     places = asyncio.Semaphore(_AT_ONCE)
 
     async def one(item: _S) -> _T:

@@ -1,9 +1,8 @@
-"""The lab looks at itself: does each way to break a network do what the experiments rely on?
+"""Tests that each network fault has the effect that the experiments rely on.
 
-Before a run counts, every primitive is tried against a scratch server, through the Toxiproxy that
-the run uses, all at once. What is looked at: a request on a connection that was there before the
-fault, somebody who only listens on another, a new connection and a request on it, how many requests
-the server carried out, and what is left of the old connection once the fault is over.
+Before a trial, every fault is applied to an echo server behind the run's own Toxiproxy. A probe
+observes a busy, an idle and a new connection, counts the requests that the server got, and tries
+the old connection again after the fault.
 """
 
 import asyncio
@@ -49,13 +48,12 @@ ANSWER_S_MAX: Final = 0.3
 """A request without an answer after this long has none; without a fault it takes 1 ms."""
 
 PATIENT_S: Final = (3.0, 6.0)
-"""What is not as expected is tried again, twice, and waited for so long: on a busy machine the end
-of a connection, or a request, may be late. What gets through where nothing must is never late."""
+"""Timeouts of two retries. A busy machine can delay an expected event, but cannot cause a leak."""
 
 PROVE_S_MAX: Final = 45.0
 
 _OPEN_S_MAX: Final = 5.0
-"""Where an answer is due, a busy machine may take its time."""
+"""The timeout for an answer that must come, even on a busy machine."""
 
 _PORT_TRIES: Final = 3
 _FLUSH_S: Final = 0.1
@@ -71,7 +69,7 @@ _SLICE_US: Final = 10_000
 
 
 class Answer(enum.StrEnum):
-    """What came of a request, or of an attempt to connect."""
+    """The result of a request, or of an attempt to connect."""
 
     OK = "ok"
     SILENCE = "silence"
@@ -137,7 +135,7 @@ class Primitive:
     may_reset: bool = False
 
     def fits(self, seen: Seen) -> bool:
-        """Whether that is what must be seen, or as good.
+        """Whether the observation is the expected one.
 
         Linux ends a connection by a reset if bytes came that were not read when it was closed. A
         server that closes by its clock does so to a request that comes in that very moment: seldom,
@@ -148,7 +146,7 @@ class Primitive:
         return seen == self.expected
 
     def leaks(self, seen: Seen) -> bool:
-        """Whether something got through that must not; no other try can undo that."""
+        """Whether bytes passed that must not. Such a result is not retried."""
         expected = self.expected
         answers = (
             (seen.busy, expected.busy),
@@ -164,7 +162,7 @@ class Primitive:
 
 
 _THROUGH: Final = frozenset({Answer.OK, Answer.TORN})
-"""Answers of which a part at least came."""
+"""Answers in which at least some bytes arrived."""
 
 
 def _ended(answer: Answer) -> Answer:
@@ -311,7 +309,7 @@ class Connection:
         return answer
 
     async def send(self, content: bytes) -> None:
-        """Send, and wait for nothing but room."""
+        """Send without waiting for an answer."""
         self._writer.write(content)
         await self._writer.drain()
 
@@ -353,7 +351,7 @@ class Scratch:
 
     @classmethod
     def made(cls, api: Api, ports: tuple[int, int]) -> Self:
-        """One on these two ports, not started."""
+        """A server and its proxy on these two ports, not started."""
         listen, upstream = (Address(HOST, port) for port in ports)
         return cls(api=api, spec=ProxySpec(f"probe-{secrets.token_hex(6)}", listen, upstream))
 
@@ -433,7 +431,7 @@ class Scratch:
 
 
 async def observe(scratch: Scratch, broken: LinkState, patience_s: float = ANSWER_S_MAX) -> Seen:
-    """What such a fault looks like to those who wait so long."""
+    """Apply a fault and observe it, waiting `patience_s` for each answer."""
     busy, idle = await scratch.connect(), await scratch.connect()
     for connection in (busy, idle):
         if (answer := await connection.ask(_OPEN_S_MAX)) is not Answer.OK:
@@ -555,7 +553,7 @@ async def prove(api: Api, names: Collection[str] = NAMES) -> tuple[Probe, ...]:
 
 
 class _PortTaken(MeshError):
-    """Somebody took a port since it was seen to be free."""
+    """Another process took a port after it was found free."""
 
 
 async def _proved(api: Api, names: Collection[str]) -> tuple[Probe, ...]:
@@ -570,7 +568,7 @@ async def _proved(api: Api, names: Collection[str]) -> tuple[Probe, ...]:
                     for name, scratch in zip(names, scratches, strict=True)
                 ]
     except (TimeoutError, OSError, MeshError) as error:
-        said = f"the links could not be tried: {str(error) or 'no end in read_check'}"
+        said = f"the links could not be tried: {str(error) or 'timed out'}"
         taken = "address already in use" in said.lower()
         raise (_PortTaken if taken else MeshError)(said) from error
     return tuple(task.result() for task in tasks)

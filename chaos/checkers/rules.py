@@ -5,6 +5,7 @@ from typing import Final
 
 from chaos.checkers import (
     convergence,
+    copies,
     datatypes,
     health,
     hints,
@@ -12,6 +13,7 @@ from chaos.checkers import (
     integrity,
     last_reads,
     last_write_wins,
+    lists,
     lost_writes,
     overlap,
     redis_clients,
@@ -39,6 +41,12 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
     asked = {operation.mode for operation in trial.operations}
     conflicts = {mode.conflicts for mode in trial.head.modes if mode.name in asked}
     outcomes = [witness.probes_passed(trial), witness.check(trial)]
+    if trial.copies:
+        outcomes.append(copies.on_w_nodes(trial))
+    if trial.copies and trial.head.mark_s("ordered"):
+        outcomes.append(copies.kept_in_move(trial))
+    if trial.lists:
+        outcomes.append(lists.check(trial))
     if Conflicts.SIBLINGS in conflicts:
         outcomes += [check(trial) for check in _OF_SIBLINGS]
     if Conflicts.LWW in conflicts:

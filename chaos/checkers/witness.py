@@ -290,6 +290,10 @@ def _started_anew(window: _Window) -> str:
     return ""
 
 
+def _refused(window: _Window) -> str:
+    return _rose(window.scene, window.span, ["commits_failed_total"], "writes were not stored")
+
+
 def _refilled(window: _Window) -> str:
     """What the node lost was seen to be missing, or to be brought back."""
     later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
@@ -379,5 +383,6 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     # The lab's own record of a pause proves nothing; other nodes must have noticed it.
     "pause": (_taken_for_down, _failed_more, _in_trouble),
     "wipe": (_refilled,),
+    "full": (_refused,),
     "clock": (_clock_differs,),
 }

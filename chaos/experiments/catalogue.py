@@ -20,6 +20,8 @@ from chaos.experiments.isolate_one import IsolateOne
 from chaos.experiments.kill_storm import KillStorm
 from chaos.experiments.lost_disk import LostDisk
 from chaos.experiments.lost_memory import LostMemory
+from chaos.experiments.lost_zone import LostZone
+from chaos.experiments.many_keys import ManyKeys
 from chaos.experiments.matrix import Matrix
 from chaos.experiments.no_global_majority import NoGlobalMajority
 from chaos.experiments.one_way import OneWay
@@ -34,6 +36,8 @@ from chaos.experiments.replaced_node import ReplacedNode
 from chaos.experiments.siblings_or_clocks import SiblingsOrClocks
 from chaos.experiments.slow_replica import SlowReplica
 from chaos.experiments.soak import Soak
+from chaos.experiments.stalled_move import StalledMove
+from chaos.experiments.storage import BadDisks, TimedKills
 from chaos.experiments.torn_streams import TornStreams
 from chaos.experiments.wrong_clock import WrongClock
 from chaos.model.links import CutKind
@@ -69,6 +73,11 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Expiry(),
     DataTypes(),
     RedisSplit(),
+    TimedKills(),
+    BadDisks(),
+    StalledMove(),
+    ManyKeys(),
+    LostZone(),
     Matrix(),
 )
 

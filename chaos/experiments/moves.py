@@ -1,6 +1,7 @@
-"""What clients saw while the members of a cluster changed. Pure."""
+"""What clients saw in each phase of a trial, also while the members changed. Pure."""
 
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from typing import Final
 
 from chaos.checkers.staleness import read_checks, within
@@ -12,25 +13,38 @@ from chaos.model.recording import Operation, Trial
 from chaos.model.windows import Window, broken
 
 ENDED: Final = "the move ends, and every node that serves holds keys"
-ANSWERED: Final = "requests are answered during the move"
+ANSWERED: Final = "every request is answered"
 
 
 def phases(trial: Trial) -> dict[str, Window]:
-    """The parts of a trial with a fault, during which the members are changed."""
-    fault, end_s = broken(trial), trial.head.duration_s
-    ordered_s = trial.head.mark_s("ordered")
-    if fault is None or ordered_s is None:
+    """The parts of a trial, by whether faults lasted and whether partitions moved."""
+    head, fault = trial.head, broken(trial)
+    if fault is None:
         return {}
-    moved_s = trial.head.mark_s("moved") or end_s
-    healed_s = max(fault.until_s, ordered_s)
-    parts = {
-        "before": Window(trial.head.mark_s("warm") or 0.0, fault.from_s),
-        "fault": Window(fault.from_s, ordered_s),
-        "fault and moving": Window(ordered_s, healed_s),
-        "moving": Window(healed_s, moved_s),
-        "after": Window(moved_s, end_s),
-    }
-    return {name: part for name, part in parts.items() if part.from_s < part.until_s}
+    # A phase begins when the lab begins to make its fault.
+    spans = {"fault": fault._replace(from_s=min(one.began.from_s for one in head.faults))}
+    if (ordered_s := head.mark_s("ordered")) is not None:
+        spans["moving"] = Window(ordered_s, head.mark_s("moved") or head.duration_s)
+    edges_s = {head.mark_s("warm") or 0.0, head.duration_s}.union(*spans.values())
+    parts: dict[str, Window] = {}
+    for from_s, until_s in pairwise(sorted(edges_s)):
+        now = [name for name, span in spans.items() if span.from_s <= from_s < span.until_s]
+        name = " and ".join(now) or ("after" if parts else "before")
+        parts[f"{name} again" if name in parts else name] = Window(from_s, until_s)
+    return parts
+
+
+def by_phase(trials: Sequence[Trial]) -> Findings:
+    """How requests went before, during and after the faults."""
+    return Findings(
+        observed=" ".join(
+            f"From the first fault to the end of the last ({trial.head.title}):"
+            f" {_by_mode(trial, window)}."
+            for trial in trials
+            if (window := broken(trial))
+        ),
+        tables=tuple(map(_table, trials)),
+    )
 
 
 def what_clients_saw(trials: Sequence[Trial]) -> Findings:
@@ -47,17 +61,13 @@ def what_clients_saw(trials: Sequence[Trial]) -> Findings:
 
 
 def all_answered(trials: Sequence[Trial]) -> Findings:
-    """No request fails from the operator's order on."""
+    """No request fails once the members are changed, or else once the fault is there."""
     return Findings(rules=tuple(map(_answered, trials)))
 
 
 def _took_s(trial: Trial) -> float | None:
     ordered_s, moved_s = trial.head.mark_s("ordered"), trial.head.mark_s("moved")
     return None if ordered_s is None or moved_s is None else moved_s - ordered_s
-
-
-def _since_order(trial: Trial) -> Window:
-    return Window(trial.head.mark_s("ordered") or trial.head.duration_s, trial.head.duration_s)
 
 
 def _sent(operations: Iterable[Operation]) -> list[Operation]:
@@ -86,11 +96,12 @@ def _ended(trial: Trial) -> RuleOutcome:
 
 
 def _answered(trial: Trial) -> RuleOutcome:
-    asked = _sent(_since_order(trial).of(trial))
+    since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
+    asked = _sent(Window(since_s, trial.head.duration_s).of(trial))
     return ruled(
         ANSWERED,
         trial,
-        kept=f"all {counted(len(asked), 'request')} from the order on were answered",
+        kept=f"all {counted(len(asked), 'request')} from {since_s:.1f} s on were answered",
         broken=f"of {counted(len(asked), 'request')} failed",
         breaches=[
             Breach(f"{told(op)}: {op.error}", (op.index,)) for op in asked if not op.is_answered
@@ -99,16 +110,20 @@ def _answered(trial: Trial) -> RuleOutcome:
     )
 
 
-def _in_words(trial: Trial) -> str:
-    window, took_s = _since_order(trial), _took_s(trial)
-    modes = [
+def _by_mode(trial: Trial, window: Window) -> str:
+    return "; ".join(
         f"with {mode.name}, {sum(op.is_answered for op in asked)} of {len(asked)} requests were"
         f" answered, with {counted(_stale(trial, window, mode.name), 'stale read')}"
         for mode in trial.head.modes
         if (asked := _sent(op for op in window.of(trial) if op.mode == mode.name))
-    ]
+    )
+
+
+def _in_words(trial: Trial) -> str:
+    ordered_s, took_s = trial.head.mark_s("ordered") or trial.head.duration_s, _took_s(trial)
+    modes = _by_mode(trial, Window(ordered_s, trial.head.duration_s))
     ending = "did not end" if took_s is None else f"took {took_s:.1f} s"
-    return f"The move {ending} ({trial.head.title}). From its start on: {'; '.join(modes)}."
+    return f"The move {ending} ({trial.head.title}). From its start on: {modes}."
 
 
 def _table(trial: Trial) -> Table:
@@ -124,7 +139,7 @@ def _table(trial: Trial) -> Table:
         )
         for phase, window in phases(trial).items()
         for mode in trial.head.modes
-        for side in trial.head.sides
+        for side in trial.head.sides or ["all"]
         if (
             asked := _sent(op for op in window.of(trial) if (op.mode, op.side) == (mode.name, side))
         )

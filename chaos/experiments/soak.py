@@ -1,4 +1,4 @@
-"""E27: whatever a seed says, for as long as one likes."""
+"""E27: random load and faults, drawn from a seed, for any duration."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -11,7 +11,7 @@ from chaos.checkers.support.counters import MENDED, READ_REPAIRS, rise
 from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measuring import TAIL_S, percent_ok
-from chaos.experiments.swarm import ROUND_S, draw
+from chaos.experiments.swarm import ROUND_S, SPARE, draw
 from chaos.model.faults import ClockOff, FaultPlan
 from chaos.model.findings import Figure, Findings, RuleOutcome, Table
 from chaos.model.links import CutKind
@@ -25,7 +25,7 @@ from chaos.workloads.once import Once
 CALM_S: Final = 3.0
 AFTER_S: Final = 6.0
 WELL_S: Final = 2.0
-"""So long before the load ends everything must be answered again."""
+"""In this last part of the load, requests must be answered again."""
 
 WELL_PERCENT: Final = 95.0
 RECOVERED: Final = "once all is healed, requests are answered again"
@@ -45,7 +45,7 @@ _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
     "tombstones collected": ("tombstones_collected_total",),
     "replies too late": ("replies_late_total",),
 }
-"""What a soak should make happen; a round in which nothing of it did has tried little."""
+"""Counters that should rise in a soak. If none does, the round tested little."""
 
 
 class Soak(Experiment):
@@ -63,7 +63,8 @@ class Soak(Experiment):
     )
     faults = (
         "Drawn from the seed: cuts of all shapes and kinds, links that flap, delay, starve, tear"
-        " or reset; nodes that are killed, stand still, lose their disk or have a wrong clock."
+        " or reset; nodes that are killed, paused, join, leave or have a wrong clock; disks that"
+        " are full, lost or old."
     )
     must_hold = (
         "Nothing acknowledged is lost, siblings are exact, nothing comes back, nothing crashes; in"
@@ -73,7 +74,7 @@ class Soak(Experiment):
     predicted = "No figures: these are chances that nobody planned. The rules are what is tested."
 
     def __init__(self, duration_s: float = ROUND_S) -> None:
-        """Say how long faults are drawn for, in all."""
+        """`duration_s` is the time with faults, over all rounds."""
         self._duration_s = duration_s
 
     @property
@@ -92,6 +93,8 @@ class Soak(Experiment):
                         [flow.mode for flow in drawn.load] + [_ANYWHERE] * (drawn.clocks > 0)
                     )
                 ),
+                nodes=(*NODES, SPARE) if drawn.change else NODES,
+                change=drawn.change,
                 clients=CREW,
                 load=drawn.load,
                 faults=drawn.faults,
@@ -106,7 +109,7 @@ class Soak(Experiment):
     async def perform(self, stage: Stage) -> None:
         _announce(stage)
         clocks = sum(isinstance(each.fault, ClockOff) for each in stage.plan.faults)
-        dated = Once(_ANYWHERE, keys=_DATED_KEYS * clocks)
+        dated = Once(_ANYWHERE, keys=_DATED_KEYS * clocks, name="dated")
         await stage.prepare(dated)
 
         async def date(fault: FaultPlan) -> None:
@@ -129,7 +132,7 @@ class Soak(Experiment):
 
 
 def _announce(stage: Stage) -> None:
-    """Say and record what was drawn; faults are recorded as they come."""
+    """Show and record the load and settings that were drawn."""
     plan = stage.plan
     settings = ", ".join(f"{name} = {value}" for name, value in plan.node.items())
     flows = {_named(flow): flow.rate_hz for flow in plan.load}
@@ -143,7 +146,7 @@ def _named(flow: Flow) -> str:
 
 
 async def _date(stage: Stage, node: str, dated: Once) -> None:
-    """Have the node write values that nobody replaces, to see by what clock it dates them."""
+    """Have the node write values that are never replaced, so their timestamps show its clock."""
     here = [
         key
         for bucket_type, bucket, key in dated.objects()
@@ -157,7 +160,7 @@ async def _date(stage: Stage, node: str, dated: Once) -> None:
 
 
 def recovered(trial: Trial) -> RuleOutcome:
-    """Requests in the last moments of the load, when all had been well for some seconds."""
+    """Check that requests are answered again, some seconds after the last fault."""
     quiet_s = trial.head.mark_s("quiet") or 0.0
     since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.mark_s("healed") or 0.0)
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
@@ -241,9 +244,8 @@ def _until(fault: Fault) -> str:
 
 def _set_going(trials: Sequence[Trial]) -> Table:
     return Table(
-        title="What that set going",
-        said="Counted by the nodes. A soak that never made a node mend anything would have proved"
-        " nothing.",
+        title="What the nodes did about it",
+        said="Counted by the nodes. If all are zero, the round tested little.",
         columns=("", *(trial.head.title for trial in trials)),
         rows=tuple(
             (name, *(f"{rise(trial, counters):.0f}" for trial in trials))
@@ -264,7 +266,7 @@ def _asked(trials: Sequence[Trial]) -> Table:
             rows.append((trial.head.title, workload, mode, str(objects), str(asked), answered))
     return Table(
         title="What was asked",
-        said="As the seed drew it. `once` are values by which a wrong clock is seen.",
+        said="As the seed drew it. The values of `dated` show a wrong clock.",
         columns=("round", "workload", "mode", "objects", "requests", "answered, %"),
         rows=tuple(rows),
     )

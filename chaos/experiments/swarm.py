@@ -1,16 +1,28 @@
 """What a soak does, drawn from a seed: modes, workloads, settings, and what breaks when. Pure.
 
-Swarm testing (Groce et al., 2012; TigerBeetle's VOPR): each round first draws which options there
-are at all, and then from these. Rounds that leave most out reach places that rounds with a little
-of everything never do.
+Swarm testing (Groce et al., 2012; TigerBeetle's VOPR): each round first draws a subset of the
+options, and then uses only these. That reaches states which a mix of everything never does.
 """
 
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, NamedTuple, TypeVar
 
-from chaos.model.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Paused, Scheduled
+from chaos.model.faults import (
+    ClockOff,
+    Cut,
+    DiskFull,
+    Disturbed,
+    FaultPlan,
+    Idle,
+    Killed,
+    Moment,
+    OldDisk,
+    Paused,
+    Scheduled,
+)
 from chaos.model.links import (
     CutKind,
     Link,
@@ -31,29 +43,31 @@ from chaos.model.links import (
     split,
 )
 from chaos.model.modes import Conflicts, Mode
-from chaos.trial.plan import NODES, Flow
+from chaos.trial.plan import NODES, Change, Flow
 from chaos.workloads.blind import Blind
 from chaos.workloads.cart import Cart
 from chaos.workloads.claims import Claims
 from chaos.workloads.deletes import Deletes
+from chaos.workloads.many import LISTED, Batches, Lists
+from chaos.workloads.once import Once
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import Workload
 
 ROUND_S: Final = 60.0
-"""About so long are faults drawn for one cluster; a longer soak has several rounds."""
+"""The length of a round, about. Each round has a cluster of its own."""
 
 
 class _Work(NamedTuple):
-    """What a workload is like.
+    """How a soak uses a workload.
 
     Attributes:
-        lightness: its share of the load; steps of two requests are dearer, and their objects grow.
+        weight: its share of the load; lower if a step has two requests, or objects grow.
         keys: how many objects it may use, from and to.
     """
 
     workload: Callable[..., Workload]
-    lightness: float
+    weight: float
     keys: tuple[int, int]
 
 
@@ -63,12 +77,22 @@ WORKLOADS: Final[Mapping[str, _Work]] = {
     "cart": _Work(Cart, 0.4, (3, 8)),
     "deletes": _Work(Deletes, 0.5, (4, 12)),
     "blind": _Work(Blind, 0.5, (3, 8)),
+    "batches": _Work(Batches, 0.1, (8, 20)),
     "claims": _Work(Claims, 0.4, (3, 8)),
 }
 
 _CUTS: Final = ("split", "isolation", "ring", "bridge", "one way", "pair", "swizzle", "flapping")
 _DISTURBANCES: Final = ("latency", "bandwidth", "torn", "reset")
-_DOWNS: Final = ("kill", "pause", "wipe", "clock")
+_DOWNS: Final = ("kill", "kill all", "checkpoint", "pause", "idle", "wipe", "clock", "full")
+
+SPARE: Final = "n6"
+"""The node that joins or leaves. No client asks it."""
+
+_CHANGES: Final = (
+    Change(through="n1", join=(SPARE,), is_first=True),
+    Change(through="n1", leave=(SPARE,), is_first=True),
+)
+_ONCE_RATE_HZ: Final = 3.0
 
 _GAP_S: Final = (0.5, 3.0)
 _RATE_HZ: Final = (60.0, 140.0)
@@ -79,19 +103,21 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Round:
-    """All that one cluster goes through.
+    """The load, settings and faults of one cluster.
 
     Attributes:
         lasts_s: how long faults are drawn for.
         load: what is asked.
         node: settings of every node.
         faults: by their beginning.
+        change: of the members, just before the faults.
     """
 
     lasts_s: float
     load: tuple[Flow, ...]
     node: Mapping[str, object]
     faults: tuple[Scheduled, ...]
+    change: Change | None = None
 
     @property
     def clocks(self) -> int:
@@ -105,14 +131,7 @@ def draw(
     clients: Sequence[str],
     ways_to_cut: Sequence[CutKind] = tuple(CutKind),
 ) -> tuple[Round, ...]:
-    """The rounds of a soak.
-
-    Args:
-        seed: of everything.
-        duration_s: of all rounds together.
-        clients: whose links may be disturbed.
-        ways_to_cut: one at least.
-    """
+    """The rounds of a soak that lasts `duration_s`. The links of `clients` may be disturbed too."""
     count = max(1, round(duration_s / ROUND_S))
     return tuple(
         _round(Random(f"soak {seed} {number}"), duration_s / count, clients, ways_to_cut)
@@ -125,9 +144,14 @@ def _round(
 ) -> Round:
     downs = _some(rng, _DOWNS, fewest=0)
     if "wipe" in downs:
-        # What both leave behind could not be told apart: see `w_min`, and the clock's witnesses.
+        # A wrong clock is detected by writes with W=1, which a lost disk could take with it.
         downs = [kind for kind in downs if kind != "clock"]
+    if sys.platform != "linux":
+        downs = [kind for kind in downs if kind != "full"]
+    change = None if "wipe" in downs else rng.choice((None, *_CHANGES))
+    newcomer: list[FaultPlan] = [Paused(node=SPARE), Killed(nodes=(SPARE,))]
     lanes = [
+        [Scheduled(fault=rng.choice(newcomer), lasts_s=2.0)] if change and change.join else [],
         _lane(rng, lasts_s, _some(rng, _CUTS, fewest=1), _cuts(ways_to_cut)),
         _lane(rng, lasts_s, _some(rng, _DISTURBANCES, fewest=0), _disturbances(clients)),
         _lane(rng, lasts_s, downs, _downs, rest_s=_RECOVERY_S),
@@ -137,15 +161,16 @@ def _round(
     )
     return Round(
         lasts_s=lasts_s,
-        # A write that only one disk has is lost with it, and nobody promised anything else.
-        load=_load(rng, w_min=2 if "wipe" in downs else 1),
+        # A write that is on one disk only is rightly lost with it.
+        load=_load(rng, lasts_s, w_min=2 if "wipe" in downs else 1),
+        change=change,
         node=_settings(rng),
         faults=tuple(faults),
     )
 
 
 def _some(rng: Random, options: Sequence[_T], *, fewest: int) -> list[_T]:
-    """Some of them, in their order, so many at least."""
+    """A random subset of at least `fewest` options, in their order."""
     number = rng.randint(fewest, len(options))
     chosen = set(rng.sample(range(len(options)), number))
     return [option for place, option in enumerate(options) if place in chosen]
@@ -154,8 +179,8 @@ def _some(rng: Random, options: Sequence[_T], *, fewest: int) -> list[_T]:
 # ---- what is asked
 
 
-def _load(rng: Random, *, w_min: int) -> tuple[Flow, ...]:
-    """One mode that lets writes meet, one whose quorums a cut can break, and perhaps others."""
+def _load(rng: Random, lasts_s: float, *, w_min: int) -> tuple[Flow, ...]:
+    """A sloppy mode, which makes siblings, a strict one, which a split can fail, and maybe more."""
     modes = [
         _mode(rng, Conflicts.SIBLINGS, w_min, sloppy=True),
         _mode(rng, Conflicts.SIBLINGS, 2, sloppy=False),
@@ -167,8 +192,8 @@ def _load(rng: Random, *, w_min: int) -> tuple[Flow, ...]:
     if (modes[0], "blind") not in pairs:
         pairs.append((modes[0], "blind"))
     rate_hz = rng.uniform(*_RATE_HZ)
-    shares = [rng.uniform(1, 4) * WORKLOADS[name].lightness for _, name in pairs]
-    return tuple(
+    shares = [rng.uniform(1, 4) * WORKLOADS[name].weight for _, name in pairs]
+    flows = [
         Flow(
             workload=WORKLOADS[name].workload,
             mode=mode,
@@ -176,7 +201,14 @@ def _load(rng: Random, *, w_min: int) -> tuple[Flow, ...]:
             options={"keys": rng.randint(*WORKLOADS[name].keys)},
         )
         for (mode, name), share in zip(pairs, shares, strict=True)
-    )
+    ]
+    n, burst = rng.randint(w_min, 3), rng.choice((1, 4))
+    once = Mode(r=rng.randint(1, n), w=rng.randint(w_min, n), sloppy=rng.random() < 0.3, n=n)
+    keys = {"keys": 24 + int(_ONCE_RATE_HZ * burst * lasts_s), "preloaded": 24, "burst": burst}
+    flows.append(Flow(workload=Once, mode=once, rate_hz=_ONCE_RATE_HZ, options=keys))
+    if rng.random() < 0.5:
+        flows.append(Flow(workload=Lists, mode=LISTED, rate_hz=6.0, options={"keys": 20}))
+    return tuple(flows)
 
 
 def _some_work(rng: Random) -> list[str]:
@@ -201,7 +233,7 @@ def _settings(rng: Random) -> dict[str, object]:
 
 
 _Draw = Callable[[Random, str, float, float], Iterator[Scheduled]]
-"""Faults of a kind, from one instant on, lasting so long together."""
+"""Draws faults of a kind, given their start and their total duration."""
 
 
 def _lane(
@@ -254,7 +286,7 @@ def _cut(rng: Random, kind: str, how: CutKind) -> Cut:
 
 
 def _one_way(rng: Random, nodes: Sequence[str], how: CutKind) -> Cut:
-    """All that a node sends, or is sent; perhaps only requests, or only replies."""
+    """Cuts what one node sends, or what it receives; possibly only requests or only replies."""
     node, others = nodes[0], nodes[1:]
     outwards = rng.random() < 0.5
     ways = one_way([node], others) if outwards else one_way(others, [node])
@@ -338,6 +370,16 @@ def _downs(rng: Random, kind: str, at_s: float, lasts_s: float) -> Iterator[Sche
     match kind:
         case "kill":
             fault = Killed(nodes=tuple(nodes) if rng.random() < 0.3 else (nodes[0],))
+        case "kill all":
+            fault, lasts_s = Killed(nodes=NODES, moment=Moment.ACKNOWLEDGEMENT), 0.5
+        case "checkpoint":
+            fault, lasts_s = Killed(nodes=tuple(nodes), moment=Moment.CHECKPOINT), 0.5
+        case "idle":
+            fault, lasts_s = Idle(), 1.5
+        case "full":
+            fault = DiskFull(nodes=tuple(nodes))
+        case "wipe" if rng.random() < 0.5:
+            fault = OldDisk(node=nodes[0])
         case "wipe":
             fault = Killed(nodes=(nodes[0],), wiped=True)
         case "pause":
@@ -349,18 +391,18 @@ def _downs(rng: Random, kind: str, at_s: float, lasts_s: float) -> Iterator[Sche
 
 
 def _one_wipe(faults: Sequence[Scheduled]) -> Iterator[Scheduled]:
-    """Only the first wipe, and kills in place of others.
+    """Keeps the first loss of a disk, and turns later ones into kills.
 
-    A disk may be lost when all others have all that it had. That is seen when the replicas are
-    equal, with nobody asking: at the end of the round.
+    A second lost disk could take the last copy of a write, unless the first was refilled by then.
     """
     wiped = False
     for each in faults:
-        if isinstance(each.fault, Killed) and each.fault.wiped:
-            yield replace(each, fault=replace(each.fault, wiped=not wiped))
-            wiped = True
-        else:
-            yield each
+        match each.fault:
+            case Killed(nodes=(node,), wiped=True) | OldDisk(node=node):
+                yield replace(each, fault=Killed(nodes=(node,))) if wiped else each
+                wiped = True
+            case _:
+                yield each
 
 
 def _all(nodes: Sequence[str]) -> str:

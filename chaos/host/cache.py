@@ -1,4 +1,4 @@
-"""Where the lab keeps what it got or built once."""
+"""The cache for downloaded and compiled tools."""
 
 import os
 from collections.abc import Mapping

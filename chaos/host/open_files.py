@@ -4,7 +4,7 @@ from pathlib import Path
 
 
 def open_files(pid: int) -> int | None:
-    """How many there are; None where that is not known: not on every system, nor of the dead."""
+    """The number; None if the system does not tell, or the process has ended."""
     try:
         return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
     except OSError:

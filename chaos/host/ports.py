@@ -39,7 +39,7 @@ class _Reservations:
         self._descriptors: deque[int] = deque()
 
     def reserve(self, block: int) -> bool:
-        """Whether the block is reserved now, and was not before, by this process or another."""
+        """Reserve a block. False if this or another process has it already."""
         with socket.socket(type=socket.SOCK_DGRAM) as lock:
             try:
                 lock.bind((HOST, block))
@@ -68,14 +68,10 @@ def _link_ports() -> Iterator[int]:
 
 
 def free_ports(count: int, *, avoid: Collection[int] = ()) -> tuple[int, ...]:
-    """Ports that nobody listens on and that nobody else is given, in ascending order.
-
-    Args:
-        count: how many.
-        avoid: those that will be needed for something else.
+    """Free ports, reserved for this process, ascending, and none of `avoid`.
 
     Raises:
-        MeshError: there are not so many.
+        MeshError: there are not enough.
     """
     usable = (port for port in _link_ports() if port not in avoid and is_free(port))
     free = sorted(islice(usable, count))

@@ -1,4 +1,4 @@
-"""Waiting for a condition, with an end."""
+"""Waits for a condition, with a deadline."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,7 +8,7 @@ _LOOK_S: Final = 0.1
 
 
 async def until(holds: Callable[[], Awaitable[bool]], *, within_s: float) -> bool:
-    """Look again and again whether `holds`; False if it did not in that time."""
+    """Poll `holds` until it is true. Returns False after `within_s`."""
     try:
         async with asyncio.timeout(within_s):
             while True:

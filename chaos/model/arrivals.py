@@ -12,36 +12,20 @@ from random import Random
 from chaos.model.recording import LATE, Trial
 
 OVERFULL = "the lab had too many requests under way"
-"""The error of an arrival that was never sent: the lab's failure and not the store's."""
+"""The error of an arrival that the lab could not send. It is not held against the store."""
 
 LATE_S_MAX = 2.0
 """If a request was sent later than this, the load was not the planned one."""
 
 
 def evenly(rate_hz: float, rng: Random) -> Iterator[float]:
-    """Arrivals at equal distances, for ever; the first somewhere within one distance.
-
-    Args:
-        rate_hz: arrivals a second.
-        rng: draws the first; so that several streams of one rate do not all arrive at once.
-
-    Yields:
-        Seconds since the beginning.
-    """
+    """Seconds of evenly spaced arrivals. A random offset keeps streams of one rate apart."""
     phase = rng.random()
     return ((phase + number) / rate_hz for number in count())
 
 
 def poisson(rate_hz: float, rng: Random) -> Iterator[float]:
-    """Arrivals that know nothing of each other, as those of many people, for ever.
-
-    Args:
-        rate_hz: arrivals a second, on average.
-        rng: draws each distance.
-
-    Yields:
-        Seconds since the beginning.
-    """
+    """Seconds of independent arrivals, `rate_hz` a second on average."""
     at_s = 0.0
     while True:
         at_s += rng.expovariate(rate_hz)
@@ -49,7 +33,7 @@ def poisson(rate_hz: float, rng: Random) -> Iterator[float]:
 
 
 def unlike_plan(trial: Trial) -> str:
-    """Why the load was not the planned one, which proves nothing about the store; "" if it was."""
+    """Why the load differed from its plan, which makes the trial invalid; "" if it did not."""
     given_up = sum(operation.error == OVERFULL for operation in trial.operations)
     if given_up:
         return f"{given_up} of {len(trial.operations)} requests were never sent: {OVERFULL}"

@@ -1,5 +1,6 @@
 """What a trial can break, as plain data; `Stage.broken` does it."""
 
+import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -17,11 +18,20 @@ class Cut:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disturbed:
-    """Something is wrong with what links carry; see `Stage.toxic`."""
+    """Links delay, throttle, tear or reset their connections; see `Stage.toxic`."""
 
     kind: str
     toxics: Mapping[Link, Sequence[Toxic]]
     said: str
+
+
+class Moment(enum.StrEnum):
+    """What a kill waits for; the value is for legends."""
+
+    ANY = ""
+    ACKNOWLEDGEMENT = " right after an acknowledgement"
+    CHECKPOINT = " while writing its store's file"
+    """The load pauses until the restart. That makes a node move its log into the store."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +46,7 @@ class Killed:
     nodes: tuple[str, ...]
     wiped: bool = False
     power_cut: bool = False
+    moment: Moment = Moment.ANY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +58,7 @@ class Lost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Paused:
-    """A node stands still."""
+    """A node's process is paused."""
 
     node: str
 
@@ -60,7 +71,26 @@ class ClockOff:
     offset_s: float
 
 
-FaultPlan = Cut | Disturbed | Killed | Lost | Paused | ClockOff
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskFull:
+    """The disks of these nodes refuse writes. Linux only."""
+
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OldDisk:
+    """At the end, a node is started on a snapshot from the beginning, and then on an empty disk."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Idle:
+    """The load pauses. It is scheduled like a fault, and recorded as the mark `idle`."""
+
+
+FaultPlan = Cut | Disturbed | Killed | Lost | Paused | ClockOff | DiskFull | OldDisk | Idle
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +110,7 @@ class Scheduled:
 
     @property
     def until_s(self) -> float:
-        """When it is over, if nothing delays it."""
+        """The planned end."""
         return self.at_s + self.lasts_s
 
 

@@ -3,7 +3,7 @@
 A *link* `n1>n2` is the proxy that n1 dials to reach n2. Its two streams are n1's requests
 (upstream) and n2's replies to them (downstream). A *way* from n1 to n2 is all the bytes that n1
 sends to n2: its requests on the link `n1>n2`, and its replies on the link `n2>n1`, since n2 dialled
-that. Splits are sets of ways; only here they become toxics on streams of links.
+that. A network split is a set of ways. This module turns it into toxics on streams.
 
         n1>n2                     n2>n1
     n1 --requests--> n2       n2 --requests--> n1
@@ -11,8 +11,8 @@ that. Splits are sets of ways; only here they become toxics on streams of links.
 
     the way n1 -> n2: the upper arrow of the left link, the lower arrow of the right one
 
-Each fault is an `Effect`. What a link should be like is what all effects together say, and
-`steps` says how to get there from what it is like: the order matters, see there.
+Each fault is an `Effect`. All effects together give a link's wanted state, and `steps` lists the
+changes that lead there, in a safe order.
 """
 
 import enum
@@ -41,7 +41,7 @@ class Link(NamedTuple):
 
 
 def all_links(nodes: Collection[str], clients: Collection[str] = ()) -> frozenset[Link]:
-    """All that there are: from each node and each client to each node, but to itself."""
+    """The links from each node and each client to every other node."""
     return frozenset(
         Link(source, target)
         for source in (*nodes, *clients)
@@ -61,7 +61,7 @@ class Stream(enum.StrEnum):
 
 
 class Carries(enum.StrEnum):
-    """Which of the bytes of a way are meant."""
+    """The part of a way that is meant: requests, replies or both."""
 
     ALL = "all"
     REQUESTS = "requests"
@@ -81,10 +81,10 @@ class Way(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Way":
-        """The way that was written as a string.
+        """Parse the form that `str` gives.
 
         Raises:
-            ValueError: none was.
+            ValueError: the text is no way.
         """
         arrow, _, carries = text.removesuffix(")").partition(" (")
         source, target = arrow.split("->")
@@ -92,7 +92,7 @@ class Way(NamedTuple):
 
     @property
     def streams(self) -> tuple[tuple[Link, Stream], ...]:
-        """Where its bytes flow."""
+        """The streams that carry its bytes."""
         requests = (Link(self.source, self.target), Stream.UPSTREAM)
         replies = (Link(self.target, self.source), Stream.DOWNSTREAM)
         match self.carries:
@@ -119,11 +119,11 @@ class CutKind(enum.StrEnum):
 
 
 PAST: Final = {CutKind.REFUSE: "refused", CutKind.DROP: "dropped", CutKind.STALL: "stalled"}
-"""What has happened to links that are cut, as legends say it."""
+"""The word for each kind of cut in legends."""
 
 
 def preferred(cuts: Sequence[str]) -> str:
-    """One of the ways to cut that are asked for; dropped bytes are most like a lost network."""
+    """One of the given kinds of cut; `drop` if possible, which is closest to a real outage."""
     return CutKind.DROP.value if CutKind.DROP in cuts else cuts[0]
 
 
@@ -153,7 +153,7 @@ class Toxic:
 
     @property
     def is_stall(self) -> bool:
-        """Whether it lets nothing through for as long as it is there, and keeps it."""
+        """Whether it holds back all bytes until it is removed."""
         return self.kind is ToxicKind.LATENCY and self.attributes["latency"] == STALL_MS
 
 
@@ -224,10 +224,10 @@ def between(a: str, b: str) -> frozenset[Way]:
 
 
 def majorities_ring(nodes: Sequence[str]) -> frozenset[Way]:
-    """Each node sees the nearest of a ring, a majority, and no two see the same one.
+    """Each node reaches only its neighbours on a circle: a majority, and a different one each.
 
     Raises:
-        SettingError: of fewer than four nodes all would be near.
+        SettingError: there are fewer than four nodes.
     """
     if len(nodes) < 4:
         raise SettingError(f"a ring of majorities needs 4 nodes or more, not {len(nodes)}")
@@ -242,14 +242,14 @@ def majorities_ring(nodes: Sequence[str]) -> frozenset[Way]:
 
 
 def bridge(left: Collection[str], middle: str, right: Collection[str]) -> frozenset[Way]:
-    """Two sides that see each other no more, and one node that sees both."""
+    """Two sides that cannot reach each other, and one node that reaches both."""
     if middle in left or middle in right:
         raise SettingError(f"{middle} cannot be a side and the bridge between the sides")
     return split((left, right))
 
 
 def one_way(sources: Iterable[str], targets: Collection[str]) -> frozenset[Way]:
-    """Nothing passes from the sources to the targets; back it does."""
+    """Nothing passes from the sources to the targets. The other direction works."""
     return frozenset(Way(s, t) for s in sources for t in targets if s != t)
 
 
@@ -259,15 +259,14 @@ def requests_only(ways: Iterable[Way]) -> frozenset[Way]:
 
 
 def replies_only(ways: Iterable[Way]) -> frozenset[Way]:
-    """The same, but requests pass: what was asked for is done, and nobody hears of it."""
+    """The same ways, but requests pass: they take effect, and their replies are lost."""
     return frozenset(way._replace(carries=Carries.REPLIES) for way in ways)
 
 
 def unanswered(ways: Iterable[Way], kind: CutKind) -> frozenset[tuple[str, str]]:
-    """Who gets no answers from whom while these ways are cut: who asks, and who is asked.
+    """The pairs (caller, callee) that get no answers while these ways are cut.
 
-    A request needs the way there, and its reply the way back; but of links that are refused only
-    those that the sources dial are, so who is not refused gets its replies.
+    A refusal closes only the link that the source dials, so the source still replies to others.
     """
     if kind is CutKind.REFUSE:
         return frozenset((way.source, way.target) for way in ways)
@@ -292,13 +291,13 @@ class Effect:
 
     @property
     def links(self) -> frozenset[Link]:
-        """All that it touches."""
+        """The links that it affects."""
         return self.refused | self.toxics.keys()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkState:
-    """What a link is like.
+    """The state of a link's proxy.
 
     Attributes:
         enabled: whether it takes connections.
@@ -353,7 +352,7 @@ def _stall(stream: Stream) -> Toxic:
 
 
 def disturb(name: str, links: Iterable[Link], toxics: Collection[Toxic]) -> Effect:
-    """All toxics on all links; `name`d, so that others' of the same kind stand beside them."""
+    """Put all toxics on all links. The name keeps them apart from those of other faults."""
     return disturb_each(name, dict.fromkeys(links, toxics))
 
 
@@ -372,7 +371,7 @@ def _toxic_name(name: str, toxic: Toxic) -> str:
 
 
 def state(link: Link, effects: Iterable[Effect]) -> LinkState:
-    """What all effects together make of a link."""
+    """The state of a link under all these effects."""
     enabled, toxics = True, dict[str, Toxic]()
     for effect in effects:
         enabled = enabled and link not in effect.refused
@@ -397,7 +396,7 @@ class AddToxic(NamedTuple):
 
 
 class ChangeToxic(NamedTuple):
-    """Give one that is there other attributes."""
+    """Change the attributes of an existing toxic."""
 
     name: str
     toxic: Toxic
@@ -415,7 +414,7 @@ _TEARING: Final = frozenset({ToxicKind.SLICER, ToxicKind.LIMIT_DATA})
 
 
 def steps(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
-    """What to do next, in this order, to bring a link nearer to what is wanted; () if nothing.
+    """The next changes, in order, that bring a link closer to the wanted state.
 
     It may take another round after these, once the bytes that waited have had time to flow. The
     order keeps clear of what was seen with Toxiproxy 2.12:
@@ -488,12 +487,12 @@ def _is_alike(a: Toxic, b: Toxic) -> bool:
 
 
 def opened(stall: Toxic) -> Toxic:
-    """What a stall becomes before it is removed."""
+    """A stall without its delay, which can be removed safely."""
     return latency(stall.stream, 0)
 
 
 def after(actual: LinkState, done: Iterable[Step]) -> LinkState:
-    """What a link is like once these steps were taken."""
+    """The state of a link after these steps."""
     enabled, toxics = actual.enabled, dict(actual.toxics)
     for step in done:
         match step:

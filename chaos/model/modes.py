@@ -34,11 +34,16 @@ class Conflicts(enum.StrEnum):
 
 
 BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
-    Conflicts.SIBLINGS.value: {"allow_mult": True},
+    Conflicts.SIBLINGS.value: {"allow_mult": True, "sloppy_quorum": False},
     Conflicts.LWW.value: {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
     Conflicts.COUNTER.value: {"datatype": "counter"},
     Conflicts.SET.value: {"datatype": "set"},
+    "siblings-1": {"allow_mult": True, "n_val": 1},
+    "siblings-2": {"allow_mult": True, "n_val": 2},
 }
+"""A list has the quorum of its bucket type, here a strict R=2. Other requests name their own."""
+
+N: Final = 3
 
 
 class Mode(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,27 +54,33 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
         w: replicas that must hold a write.
         sloppy: whether stand-ins take the place of replicas that cannot be reached.
         conflicts: what becomes of concurrent writes.
-        n: replicas of a key.
+        n: replicas of a key; fewer than three only with siblings.
     """
 
     r: int
     w: int
     sloppy: bool
     conflicts: Conflicts = Conflicts.SIBLINGS
-    n: int = 3
+    n: int = N
 
     @property
     def name(self) -> str:
         """As tables and charts show it, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
+        quorum += "" if self.n == N else f" N={self.n}"
         return quorum if self.conflicts is Conflicts.SIBLINGS else f"{quorum} {self.conflicts}"
 
     @property
+    def bucket_type(self) -> str:
+        """The type of its buckets."""
+        return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
+
+    @property
     def overlaps(self) -> bool:
-        """Whether every quorum of readers has a node in common with every quorum of writers."""
+        """Whether every read quorum shares a node with every write quorum."""
         return not self.sloppy and self.r + self.w > self.n
 
     @property
     def slug(self) -> str:
-        """As bucket names have it, e.g. `strict-2-2`."""
-        return self.name.replace(" ", "-").replace("/", "-")
+        """The name as part of a bucket's name, e.g. `strict-2-2`."""
+        return self.name.replace(" ", "-").replace("/", "-").replace("N=", "n")

@@ -10,6 +10,8 @@ In files a trial is called `take`, so that older recordings open and programs ke
     RUN/TRIAL/samples.jsonl      Sample, a line each
     RUN/TRIAL/final.jsonl        ReplicaState, a line each: what every node held in the end
     RUN/TRIAL/reads.jsonl        Operation, a line each: what every node then showed of every key
+    RUN/TRIAL/lists.jsonl        KeyList, a line each
+    RUN/TRIAL/copies.jsonl       Copies, a line each
     RUN/TRIAL/nodes/n1/...       logs and settings of the nodes
 """
 
@@ -114,7 +116,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_answered(self) -> bool:
-        """Whether the store did its part: it did what was asked, or its condition did not hold."""
+        """Whether it succeeded, or was rightly refused because its condition did not hold."""
         return self.outcome is Outcome.OK or self.status == CONDITION_FAILED
 
     @property
@@ -123,18 +125,52 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.returned_s - self.intended_s
 
 
+class KeyList(msgspec.Struct, frozen=True, kw_only=True):
+    """A complete list of a bucket's keys, as `node` sent it to a client."""
+
+    node: str
+    bucket: str
+    invoked_s: float
+    returned_s: float
+    keys: tuple[str, ...]
+
+
+class Copies(msgspec.Struct, frozen=True, kw_only=True):
+    """The nodes that had a key between two instants, each asked for its own disk.
+
+    Attributes:
+        holders: nodes with a copy.
+        hinted: nodes with a hint.
+        silent: nodes that did not answer, and so may have either.
+    """
+
+    bucket: str
+    key: str
+    from_s: float
+    until_s: float
+    holders: tuple[str, ...]
+    hinted: tuple[str, ...] = ()
+    silent: tuple[str, ...] = ()
+
+    @property
+    def place(self) -> tuple[str, str]:
+        """Bucket and key."""
+        return self.bucket, self.key
+
+
 class Edge(msgspec.Struct, frozen=True, kw_only=True):
-    """When a change came about: somewhere between these two instants."""
+    """The two instants between which a change took effect."""
 
     from_s: float
     until_s: float
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that was broken, from one edge to another.
+    """A fault as it happened.
 
     Attributes:
-        kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`.
+        kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
+            `full`.
         said: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
         targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or ways `n1->n2 (requests)`.
         began: when it came about.
@@ -159,7 +195,7 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """What could be seen of the whole cluster at one moment, from outside, past the mesh.
+    """The state of all nodes at one moment, read past the proxies.
 
     Attributes:
         nodes: for each node that answered, its figures: `/stats` names, and `up`: how many members
@@ -225,7 +261,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True):
-    """A look of the lab at itself: did what it did to the network and the processes work?
+    """The result of a test of the lab's own tools.
 
     Attributes:
         said: what was to be seen, and what was seen.
@@ -237,7 +273,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
-    """All of a trial but its long lists.
+    """A trial without its operations, samples and final states.
 
     Attributes:
         title: what distinguishes it from the run's other trials, in words.
@@ -274,7 +310,7 @@ class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
     figures: Mapping[str, float] = {}
 
     def mark_s(self, name: str) -> float | None:
-        """When the moment of that name was; the last, if it came several times."""
+        """The time of the last mark with this name."""
         return next((mark.at_s for mark in reversed(self.marks) if mark.name == name), None)
 
 
@@ -285,6 +321,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         operations: in the order of `index`.
         last_reads: of every key through every node, when all was well again. They are no part of
             the load, and have indexes of their own; older recordings have none.
+        copies: of keys that are written once: after the acknowledgement, and during a move.
     """
 
     head: TrialHead
@@ -292,6 +329,8 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     samples: tuple[Sample, ...] = ()
     final: tuple[ReplicaState, ...] = ()
     last_reads: tuple[Operation, ...] = ()
+    lists: tuple[KeyList, ...] = ()
+    copies: tuple[Copies, ...] = ()
 
     @property
     def name(self) -> str:
@@ -334,12 +373,14 @@ def save_run(directory: Path, run: Run) -> None:
 
 
 def save_trial(directory: Path, trial: Trial) -> None:
-    """Write a trial under its run's directory; its head last, so one with a head is whole."""
+    """Write a trial into its run's directory. The head comes last, as a sign of completion."""
     own = directory / trial.name
     _write(own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s"))))
     _write(own / "samples.jsonl", _lines(trial.samples))
     _write(own / "final.jsonl", _lines(trial.final))
     _write(own / "reads.jsonl", _lines(trial.last_reads))
+    _write(own / "lists.jsonl", _lines(trial.lists))
+    _write(own / "copies.jsonl", _lines(trial.copies))
     _write(own / "take.json", _pretty(trial.head))
 
 
@@ -363,14 +404,18 @@ def load(directory: Path) -> Recording:
 
 
 def _trial(own: Path) -> Trial:
-    reads = own / "reads.jsonl"
+    def if_recorded(name: str, kind: type[_T]) -> tuple[_T, ...]:
+        return tuple(_decoded_lines(own / name, kind)) if (own / name).exists() else ()
+
     operations = sorted(_decoded_lines(own / "history.jsonl", Operation), key=lambda o: o.index)
     return Trial(
         head=_decoded(own / "take.json", TrialHead),
         operations=tuple(operations),
         samples=tuple(_decoded_lines(own / "samples.jsonl", Sample)),
         final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
-        last_reads=tuple(_decoded_lines(reads, Operation) if reads.exists() else ()),
+        last_reads=if_recorded("reads.jsonl", Operation),
+        lists=if_recorded("lists.jsonl", KeyList),
+        copies=if_recorded("copies.jsonl", Copies),
     )
 
 

@@ -1,7 +1,6 @@
-"""Values that name themselves: their key, who wrote them, and which of his writes they are.
+"""Self-describing values: each names its key, its writer and the number of the write.
 
-A value that comes back can thus be told to belong to its key and to be whole, whatever else is
-wrong; and no two writes of a run store the same bytes, so a value says which write it is from.
+So a reader can check that a value is intact and belongs to its key, and which write stored it.
 
 A long value is its name and a filler. The filler follows from the name, so recordings keep the name
 alone: `text_of` gives it for exactly the bytes that were written.
@@ -16,7 +15,11 @@ from typing import Final
 SEPARATOR = "|"
 
 _NOISE_BYTES: Final = 1_000_003
-"""A prime: where the noise repeats itself, no block of a disk or a network does."""
+"""A prime, so that the noise does not repeat at a multiple of any block size."""
+
+_CONTENT_TYPES: Final = ("text/plain", "text/csv", "application/x-lab")
+
+Metadata = tuple[tuple[str, str], ...]
 
 _FIELDS_MAX: Final = 6
 _UNKNOWN_BYTES_MAX: Final = 200
@@ -48,6 +51,16 @@ class Named:
         return f"{head}{SEPARATOR}{zlib.crc32(head.encode()):08x}"
 
     @property
+    def content_type(self) -> str:
+        """Follows from the name, like the metadata, so that a reader can check both."""
+        return _CONTENT_TYPES[self.number % len(_CONTENT_TYPES)]
+
+    @property
+    def meta(self) -> Metadata:
+        """The user's metadata."""
+        return (("by", self.client),)
+
+    @property
     def body(self) -> bytes:
         """What is stored."""
         name = str(self).encode()
@@ -57,7 +70,7 @@ class Named:
 
 
 def named(text: str) -> Named | None:
-    """What `str` made into `text`; None if it is not whole."""
+    """Parse the name of a value; None if it is damaged."""
     head, _, check = text.rpartition(SEPARATOR)
     fields = head.split(SEPARATOR)
     if len(fields) not in (4, 5) or not all(map(str.isdecimal, (fields[2], *fields[4:]))):
@@ -68,8 +81,8 @@ def named(text: str) -> Named | None:
     return Named(key, client, int(number), payload, *map(int, filler_bytes))
 
 
-def text_of(body: bytes) -> str:
-    """A stored value as recordings have it.
+def text_of(body: bytes, content_type: str | None = None, meta: Metadata | None = None) -> str:
+    """A stored value as recordings have it. Content type and metadata are checked if given.
 
     Returns:
         The value's name if every byte is as it was written; else what is wrong, which `named` takes
@@ -88,6 +101,10 @@ def text_of(body: bytes) -> str:
         return f"{value.filler_bytes} bytes of filler expected, got {len(filler)}: {text}"
     if filler != _filler(name, len(filler)):
         return f"{value.filler_bytes} bytes of filler expected, got others: {text}"
+    if content_type not in (None, value.content_type):
+        return f"content type {content_type}, written as {value.content_type}: {text}"
+    if meta is not None and meta != value.meta:
+        return f"metadata {dict(meta)}, written as {dict(value.meta)}: {text}"
     return text
 
 

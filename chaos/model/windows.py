@@ -7,7 +7,7 @@ from chaos.model.recording import Operation, Trial
 
 
 class Window(NamedTuple):
-    """From one instant to another."""
+    """A span of time."""
 
     from_s: float
     until_s: float
@@ -16,12 +16,12 @@ class Window(NamedTuple):
         return self.from_s <= at_s < self.until_s
 
     def of(self, trial: Trial) -> Iterator[Operation]:
-        """The operations that were sent in it, be they due earlier."""
+        """The operations that were sent in this window, even if they were due earlier."""
         return (op for op in trial.operations if self.from_s <= op.invoked_s < self.until_s)
 
 
 def broken(trial: Trial) -> Window | None:
-    """From the moment the first fault was there until the last was taken back."""
+    """From the beginning of the first fault to the end of the last."""
     faults = trial.head.faults
     if not faults:
         return None
@@ -31,13 +31,13 @@ def broken(trial: Trial) -> Window | None:
 
 
 def noticed(trial: Trial) -> Window | None:
-    """The part of it in which every node knew whom it reached."""
+    """The part of `broken` after all nodes had noticed the fault."""
     whole, settled_s = broken(trial), trial.head.mark_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 
 def unnoticed(trial: Trial) -> Window | None:
-    """The part before that."""
+    """The part of `broken` before all nodes had noticed the fault."""
     whole, known = broken(trial), noticed(trial)
     return None if whole is None or known is None else Window(whole.from_s, known.from_s)
 

@@ -60,6 +60,7 @@ FAULT_COLOURS: Final[dict[str, str]] = {
     "kill": LOST,
     "pause": "#5b8db8",
     "wipe": LOST,
+    "full": LOST,
     "clock": "#009e73",
 }
 

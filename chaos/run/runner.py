@@ -5,7 +5,15 @@ import json
 import platform
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from importlib import metadata
@@ -189,7 +197,7 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
             converged_after_s=stage.converged_after_s(),
             convergence_s_max=plan.convergence_s_max,
             cut_short=cut_short,
-            problems=(*died, *_problems(directory)),
+            problems=(*died, *_problems(directory, stage.expected_errors)),
             hints=sampler.hints(),
             settings=_settings(plan),
             figures=stage.figures,
@@ -198,6 +206,8 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
         samples=tuple(sampler.samples),
         final=final,
         last_reads=last_reads,
+        lists=tuple(history.lists),
+        copies=tuple(stage.copies),
     )
 
 
@@ -279,22 +289,24 @@ async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
         raise ClusterError(f"after {_LAST_LOOK_S_MAX:g} s a node does not tell its figures")
 
 
-def _problems(nodes: Path) -> list[str]:
-    """The errors in the nodes' logs. Also removes the nodes' data and secrets."""
+def _problems(nodes: Path, expected: Collection[str] = ()) -> list[str]:
+    """The unexpected errors in the nodes' logs. Also removes the nodes' data and secrets."""
     found: list[str] = []
     remove_secrets(nodes)
     for node in sorted(path for path in nodes.iterdir() if path.is_dir()):
         for log in sorted(node.glob("log*")):
-            few = islice(_error_lines(log), _PROBLEMS_MAX - len(found))
+            few = islice(_error_lines(log, expected), _PROBLEMS_MAX - len(found))
             found += [f"{node.name}: {line}" for line in few]
         shutil.rmtree(node / "data", ignore_errors=True)
     return found
 
 
-def _error_lines(log: Path) -> Iterator[str]:
+def _error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
     with log.open(errors="replace") as lines:
         for line in lines:
-            if any(mark in line for mark in _CRASH) or _level(line) in ("error", "critical"):
+            is_error = _level(line) in ("error", "critical")
+            is_expected = any(part in line for part in expected)
+            if any(mark in line for mark in _CRASH) or (is_error and not is_expected):
                 yield line.rstrip()[:_LINE_MAX]
 
 

@@ -1,7 +1,6 @@
-"""What a trial can break: links, processes, disks, clocks.
+"""Makes the faults of a trial: of links, processes, disks and clocks.
 
-Every fault is logged with the two edges between which it came about, and is taken back when its
-block ends, however it ends.
+Each fault is a context manager. It is logged, and is undone when its block ends, also by an error.
 """
 
 import asyncio
@@ -15,13 +14,28 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from typing import Final
 
+from chaos.access.clients import History
 from chaos.errors import ClusterError, NodeLost
-from chaos.model.faults import ClockOff, Cut, Disturbed, FaultPlan, Killed, Lost, Paused
+from chaos.host.waiting import until
+from chaos.model.faults import (
+    ClockOff,
+    Cut,
+    DiskFull,
+    Disturbed,
+    FaultPlan,
+    Idle,
+    Killed,
+    Lost,
+    Moment,
+    OldDisk,
+    Paused,
+)
 from chaos.model.links import PAST, CutKind, Link, Toxic, Way, disturb_each, unanswered
 from chaos.model.recording import Edge, Fault, Mark
+from chaos.trial import disks
 from chaos.trial.cluster import Lab
 from chaos.trial.fault_log import FaultLog, Pair
 from chaos.trial.plan import Change
@@ -32,6 +46,16 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.node_process import NodeProcess
 
 LOST_FILES: Final = "files that a power cut took something from"
+OLD_DISKS_REFUSED: Final = "old disks on which a node refused to run"
+
+_MOMENT_S_MAX: Final = 3.0
+"""A kill whose moment has not come by then happens anyway."""
+
+_CHECKPOINT_DELAYS_S: Final = (0.01, 0.02, 0.005, 0.04, 0.08)
+"""From the first write of a checkpoint to the kill; each kill takes the next."""
+
+_REFUSAL_S_MAX: Final = 4.0
+"""How long a node may go on running on an old disk, once it answers."""
 
 
 class Breaker:
@@ -41,15 +65,27 @@ class Breaker:
         lab: the cluster.
         figures: what was measured; recorded as they are in the end.
         members: the nodes that were not removed.
+        history: what clients did.
+        pauses: how many reasons the load has to pause now.
+        expected_errors: parts of the lines that nodes rightly log as errors under these faults.
     """
 
     def __init__(
-        self, lab: Lab, members: tuple[str, ...], sampler: Sampler, clock_s: Callable[[], float]
+        self,
+        lab: Lab,
+        members: tuple[str, ...],
+        sampler: Sampler,
+        clock_s: Callable[[], float],
+        history: History,
     ) -> None:
         self.lab = lab
         self.members = members
         self.figures: dict[str, float] = {}
         self.clock_s = clock_s
+        self.history = history
+        self.pauses = 0
+        self.expected_errors: set[str] = set()
+        self._delays_s = itertools.cycle(_CHECKPOINT_DELAYS_S)
         self._nodes = members
         self._sampler = sampler
         self._log = FaultLog()
@@ -67,8 +103,12 @@ class Breaker:
         return self._log.marks
 
     def mark(self, name: str) -> None:
-        """Give this moment a name."""
+        """Record a mark at the current time."""
         self._log.mark(name, self.clock_s())
+
+    def count(self, figure: str, more: float) -> None:
+        """Add to a figure."""
+        self.figures[figure] = self.figures.get(figure, 0) + more
 
     @property
     def serving(self) -> tuple[str, ...]:
@@ -77,38 +117,47 @@ class Breaker:
 
     @asynccontextmanager
     async def broken(self, fault: FaultPlan) -> AsyncIterator[str]:
-        """Whatever it is is broken until the end of the block; yields what that is, in words."""
+        """Keep a fault in force until the block ends. Yields its description."""
         match fault:
             case Cut():
                 broken = self.cut(fault.ways, fault.kind, fault.said)
             case Disturbed():
                 broken = self.toxic(fault.kind, fault.toxics, fault.said)
             case Killed():
-                broken = self.killed(*fault.nodes, power_cut=fault.power_cut)
+                broken = self.killed(*fault.nodes, power_cut=fault.power_cut, moment=fault.moment)
             case Lost():
                 broken = self._lost_for_good(fault.node)
             case Paused():
                 broken = self.paused(fault.node)
             case ClockOff():
                 broken = self.clock_off(fault.node, fault.offset_s)
+            case DiskFull():
+                broken = self._disks_full(fault.nodes)
+            case OldDisk():
+                broken = self._old_disk(fault.node)
+            case Idle():
+                broken = self._idle()
         first = len(self.faults)
         async with broken:
             said = " and ".join(each.said for each in self.faults[first:])
             if isinstance(fault, Killed) and fault.wiped:
                 await self.wipe(fault.nodes[0])
-            yield said
+            yield said or "waiting"
+
+    @asynccontextmanager
+    async def _idle(self) -> AsyncIterator[None]:
+        self.mark("idle")
+        self.pauses += 1
+        try:
+            yield
+        finally:
+            self.pauses -= 1
 
     # ---- faults of the network
 
     @asynccontextmanager
     async def cut(self, ways: Collection[Way], kind: CutKind, said: str) -> AsyncIterator[None]:
-        """No bytes get through in these ways.
-
-        Args:
-            ways: see `links.py`.
-            kind: what connections see of it.
-            said: in words, for a legend.
-        """
+        """No bytes pass on these ways (`links.py`). `said` describes it for a legend."""
         name = f"cut {next(self._numbers)}"
         edge = await self.lab.mesh.cut(name, ways, kind)
         fault = self._log.begin(
@@ -127,13 +176,7 @@ class Breaker:
     async def toxic(
         self, kind: str, toxics: Mapping[Link, Sequence[Toxic]], said: str
     ) -> AsyncIterator[None]:
-        """Something is wrong with what these links carry.
-
-        Args:
-            kind: `latency`, `bandwidth`, `torn` or `reset`.
-            toxics: by link, of nodes or of clients, what Toxiproxy is to do.
-            said: in words, for a legend.
-        """
+        """Apply toxics to links. `kind` is `latency`, `bandwidth`, `torn` or `reset`."""
         name = f"{kind}-{next(self._numbers)}"
         edge = await self.lab.mesh.apply(name, disturb_each(name, toxics))
         fault = self._log.begin(kind, said, [str(link) for link in sorted(toxics)], edge)
@@ -145,44 +188,56 @@ class Breaker:
     # ---- faults of processes
 
     @asynccontextmanager
-    async def killed(self, *nodes: str, power_cut: bool = False) -> AsyncIterator[None]:
-        """Nodes are dead, as after a crash; at the end of the block they start again, together.
+    async def killed(
+        self, *nodes: str, power_cut: bool = False, moment: Moment = Moment.ANY
+    ) -> AsyncIterator[None]:
+        """Kill nodes, and restart them together when the block ends.
 
         Args:
             nodes: all die within milliseconds.
             power_cut: their disks lose what was not synced.
+            moment: what each kill waits for.
 
         Raises:
             NodeLost: one had died by itself, or does not come back.
         """
-        await self._sampler.look()  # the last of this life
-        faults = await asyncio.gather(*(self._kill(node, power_cut=power_cut) for node in nodes))
-        try:
-            yield
-        finally:
-            starts = (self._start_again(*each) for each in zip(nodes, faults, strict=True))
-            for failure in await asyncio.gather(*starts, return_exceptions=True):
-                if failure is not None:
-                    raise failure
+        await self._sampler.look()  # the counters of a process die with it
+        self.history.acknowledged.clear()
+        async with self._idle() if moment is Moment.CHECKPOINT else nullcontext():
+            faults = await asyncio.gather(*(self._kill(node, power_cut, moment) for node in nodes))
+            try:
+                yield
+            finally:
+                starts = (self._start_again(*each) for each in zip(nodes, faults, strict=True))
+                for failure in await asyncio.gather(*starts, return_exceptions=True):
+                    if failure is not None:
+                        raise failure
 
-    async def _kill(self, node: str, *, power_cut: bool) -> int:
+    async def _has_come(self, moment: Moment, node: str) -> bool:
+        if moment is Moment.ACKNOWLEDGEMENT:
+            with suppress(TimeoutError):
+                return await asyncio.wait_for(self.history.acknowledged.wait(), _MOMENT_S_MAX)
+        if moment is Moment.CHECKPOINT and await disks.store_written(
+            self.lab.nodes[node], _MOMENT_S_MAX
+        ):
+            await asyncio.sleep(next(self._delays_s))
+            return True
+        return False
+
+    async def _kill(self, node: str, power_cut: bool, moment: Moment) -> int:
+        when = moment if await self._has_come(moment, node) else ""
         edge = await self._timed(self._alive(node).kill())
         said = f"{node} has no power" if power_cut else f"{node} killed"
-        fault = self._log.begin("kill", said, [node], edge, apart=self._all_to(node))
+        fault = self._log.begin("kill", said + when, [node], edge, apart=self._all_to(node))
         if power_cut:
-            lost = await asyncio.to_thread(self.lab.lose_unsynced, node)
-            self.figures[LOST_FILES] = self.figures.get(LOST_FILES, 0) + lost
+            self.count(LOST_FILES, await asyncio.to_thread(self.lab.lose_unsynced, node))
         return fault
 
     async def _start_again(self, node: str, fault: int) -> None:
         self._log.end(fault, await self._timed(self._started(self.lab.nodes[node])))
 
     def _alive(self, node: str) -> NodeProcess:
-        """Its process, which is to be ended.
-
-        Raises:
-            NodeLost: it has ended by itself, and that would go unseen.
-        """
+        """The node's process. Raises `NodeLost` if it has died, which a kill would hide."""
         process = self.lab.nodes[node]
         if process.state == "died":
             raise NodeLost(f"{node} ended by itself; its last words: {process.last_words()}")
@@ -190,29 +245,56 @@ class Breaker:
 
     @asynccontextmanager
     async def paused(self, node: str) -> AsyncIterator[None]:
-        """The node stands still, its connections open, until the end of the block."""
+        """Pause the node's process until the block ends. Its connections stay open."""
         process = self.lab.nodes[node]
-        begun_s = self.clock_s()
         process.pause()
-        edge = Edge(from_s=begun_s, until_s=self.clock_s())
         fault = self._log.begin(
-            "pause", f"{node} stands still", [node], edge, apart=self._all_to(node)
+            "pause", f"{node} paused", [node], self._now(), apart=self._all_to(node)
         )
         try:
             yield
         finally:
-            begun_s = self.clock_s()
+            self._end_now(fault)
             process.resume()
-            self._log.end(fault, Edge(from_s=begun_s, until_s=self.clock_s()))
 
-    async def wipe(self, node: str) -> None:
-        """Take all data from a node that is down."""
+    async def wipe(self, node: str, said: str = "lost its disk") -> None:
+        """Delete the data of a node that is down."""
         try:
             edge = await self._timed(asyncio.to_thread(self.lab.nodes[node].wipe))
         except StartupError as error:
             raise ClusterError(f"a disk is not empty: {error}") from error
         self._sampler.disk_lost(node)
-        self._log.end(self._log.begin("wipe", f"{node} lost its disk", [node], edge), edge)
+        self._log.end(self._log.begin("wipe", f"{node} {said}", [node], edge), edge)
+
+    @asynccontextmanager
+    async def _disks_full(self, nodes: Sequence[str]) -> AsyncIterator[None]:
+        self.expected_errors.add("no room on the disk")
+        with ExitStack() as limits:
+            for node in nodes:
+                limits.enter_context(disks.refusing(self._alive(node)))
+                fault = self._log.begin("full", f"the disk of {node} is full", [node], self._now())
+                limits.callback(self._end_now, fault)
+            yield
+
+    @asynccontextmanager
+    async def _old_disk(self, node: str) -> AsyncIterator[None]:
+        """The node should exit on its old disk. Then it is started empty, as the manual says."""
+        process = self._alive(node)
+
+        async def has_exited() -> bool:
+            return process.pid is None
+
+        await disks.take_snapshot(process)
+        yield
+        self.expected_errors.add("data here is older")
+        async with self.killed(node):
+            await self.wipe(node, "got an old disk back")
+            disks.restore_snapshot(process)
+            with suppress(NodeLost):
+                await self._started(process)
+            self.count(OLD_DISKS_REFUSED, await until(has_exited, within_s=_REFUSAL_S_MAX))
+            await process.kill()
+            await self.wipe(node)
 
     async def lose(self, node: str) -> None:
         """A machine is lost for good, with its disk."""
@@ -236,7 +318,9 @@ class Breaker:
         """
         try:
             async with Client([self.lab.nodes[change.through].url], **self.lab.login) as client:
-                shown = await client.plan_changes({"join": change.join, "replace": change.replace})
+                shown = await client.plan_changes(
+                    {"join": change.join, "replace": change.replace, "leave": change.leave}
+                )
                 edge = await self._timed(client.commit_plan(str(shown["plan"])))
         except DynamoError as error:
             raise ClusterError(f"the members cannot be changed: {error}") from error
@@ -288,7 +372,7 @@ class Breaker:
         await self._started(process)
 
     async def revive(self) -> None:
-        """Start those again that ended by themselves.
+        """Restart the nodes that died by themselves.
 
         Raises:
             ClusterError: one does not come back.
@@ -308,6 +392,12 @@ class Breaker:
         begun_s = self.clock_s()
         await work
         return Edge(from_s=begun_s, until_s=self.clock_s())
+
+    def _now(self) -> Edge:
+        return Edge(from_s=self.clock_s(), until_s=self.clock_s())
+
+    def _end_now(self, fault: int) -> None:
+        self._log.end(fault, self._now())
 
     def _all_to(self, node: str) -> frozenset[Pair]:
         return frozenset((other, node) for other in self._nodes if other != node)

@@ -20,6 +20,7 @@ from chaos.model.links import Link
 from chaos.model.modes import BUCKET_TYPES, Conflicts
 from chaos.power_cut.unsynced import roll_back, watched
 from chaos.toxiproxy.api import Api
+from chaos.trial.disks import data_dir
 from chaos.trial.plan import TrialPlan
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
@@ -37,7 +38,7 @@ NODE: Final[Mapping[str, object]] = {
     "anti_entropy_interval_s": 1.0,
     "log_format": "json",
 }
-"""The lab is in more of a hurry than a data centre: what may take minutes there takes seconds."""
+"""Short intervals and timeouts, so that detection and repair take seconds."""
 
 CLUSTER: Final[Mapping[str, object]] = {
     "name": "chaos",
@@ -83,7 +84,7 @@ class Lab:
         self.login = cluster.credentials
 
     async def settles(self, within_s: float) -> bool:
-        """Wait until no partition moves any more; whether that came in time."""
+        """Wait until no partition moves. Returns False after `within_s`."""
         try:
             await self._cluster.settled(within_s)
         except StartupError:
@@ -91,15 +92,14 @@ class Lab:
         return True
 
     def lose_unsynced(self, node: str) -> int:
-        """Take from the disk of a dead node what it had not synced; how many files lost something.
+        """Undo a dead node's unsynced writes. Returns the number of files that changed.
 
         Raises:
             PowerError: nobody watched what it synced.
         """
         if self._copies is None:
             raise PowerError(f"the plan does not say that the power of {node} may fail")
-        process = self.nodes[node]
-        return len(roll_back(process.settings_path.parent / process.config.data_dir, self._copies))
+        return len(roll_back(data_dir(self.nodes[node]), self._copies))
 
 
 @asynccontextmanager
@@ -111,19 +111,12 @@ async def opened(
     clock_s: Callable[[], float],
     wiring: Wiring,
 ) -> AsyncIterator[Lab]:
-    """A cluster that serves inside, with all links open.
-
-    Args:
-        plan: how many nodes with which settings, and who their clients are.
-        directory: where the nodes keep what they keep.
-        api: of the server that does the proxying.
-        clock_s: stamps faults.
-        wiring: of the run.
+    """Start a trial's cluster in `directory`, with all links open, and stop it after the block.
 
     Raises:
         ClusterError: the nodes do not start.
-        MeshError: the links do not.
-        SettingError: the plan has settings that no node takes.
+        MeshError: the proxies do not start.
+        SettingError: the plan has invalid settings.
     """
     base_port = free_base_port(len(plan.nodes))
     ports = [

@@ -1,7 +1,4 @@
-"""The log of a trial's faults: what was broken between which edges, and who was out of whose reach.
-
-Pure bookkeeping: it is told when a fault came about and when it was taken back.
-"""
+"""Records when each fault began and ended, and which nodes it separates. Pure."""
 
 from collections.abc import Collection, Sequence
 
@@ -40,14 +37,9 @@ class FaultLog:
         *,
         apart: Collection[Pair] = (),
     ) -> int:
-        """Something is broken from now on; its number, with which it is ended.
+        """Record the beginning of a `Fault`, and return its number for `end`.
 
-        Args:
-            kind: see `recording.Fault`, as for the next two.
-            said: in words.
-            targets: what it hit.
-            edge: when it came about.
-            apart: who does not reach whom for as long as it lasts.
+        `apart` are the pairs of nodes that it separates.
         """
         if not self._lasting:
             self.mark("broken", edge.until_s)
@@ -57,7 +49,7 @@ class FaultLog:
         return number
 
     def end(self, number: int, edge: Edge) -> None:
-        """A fault that lasted is over; others that have a pair in common with it keep it apart."""
+        """Record the end of a fault. Pairs that another fault separates stay apart."""
         del self._lasting[number]
         self.faults[number] = msgspec.structs.replace(self.faults[number], ended=edge)
         if not self._lasting:
@@ -65,5 +57,5 @@ class FaultLog:
 
     @property
     def apart(self) -> frozenset[Pair]:
-        """Who does not reach whom now, by what is broken."""
+        """The pairs of nodes that the current faults separate."""
         return frozenset[Pair]().union(*self._lasting.values())

@@ -1,7 +1,6 @@
-"""When all is well again, clients read every key once through every node.
+"""Reads every key through every node at the end of a trial, past the proxies.
 
-Replicas that hold the right thing are not enough: a node may deny what it has, or ask the wrong
-ones. These reads go past the mesh, which has nothing more to break.
+Correct replicas are not enough: a node may deny what it has, or ask the wrong nodes.
 """
 
 import asyncio
@@ -16,10 +15,10 @@ from chaos.model.recording import Operation
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
-"""Of more keys than that allows, each is read through fewer nodes."""
+"""With many keys, each is read through fewer nodes to stay below this."""
 
 _RESTS_S: Final = (0.2, 0.5, 1.0, 0.0)
-"""After each try that is not answered: a wrong suspicion passes in less."""
+"""Pauses after failed attempts; together longer than a node is wrongly suspected."""
 
 _AT_ONCE: Final = 24
 _WORKLOAD: Final = "last reads"
@@ -32,15 +31,7 @@ async def read_all(
     timeout_s: float,
     login: CredentialOptions = NO_LOGIN,
 ) -> tuple[Operation, ...]:
-    """Read them; of reads that had to be repeated all tries are returned.
-
-    Args:
-        places: all objects, and the mode in which each was used.
-        urls: where each node serves.
-        history: takes the reads down; of nothing else.
-        timeout_s: of a read.
-        login: for a secure cluster.
-    """
+    """Read each object, in its mode, through each node of `urls`. Returns failed attempts too."""
     room = asyncio.Semaphore(_AT_ONCE)
     async with LabClient("reader", "roaming", urls, history, timeout_s, login) as client:
 
@@ -60,7 +51,7 @@ async def read_all(
 
 
 def _in_turn(places: Iterable[Place], nodes: tuple[str, ...]) -> Iterable[tuple[Place, str]]:
-    """Each object with one node, then each with the next; neighbours begin at different ones."""
+    """Pairs of object and node, ordered so that every prefix spreads evenly over both."""
     ordered = tuple(places)
     return (
         (place, nodes[(number + turn) % len(nodes)])

@@ -69,17 +69,14 @@ class Load:
         rng: Random,
         *,
         under_way_max: int = UNDER_WAY_MAX,
+        is_paused: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Say what to send; nothing is sent yet.
+        """Sends nothing yet. `under_way_max` limits the concurrent steps of one client.
 
-        Args:
-            streams: see above; a client has one of each workload and mode.
-            history: takes down arrivals that could not be sent; its clock is the load's.
-            rng: all arrivals and all choices of workloads come from it.
-            under_way_max: steps of concurrent streams of one client at a time.
+        Arrivals are left out while `is_paused()`.
 
         Raises:
-            SettingError: a rate is none, or a client has the same stream twice.
+            SettingError: a rate is not positive, or a client has the same stream twice.
         """
         _check(streams)
         self.sent = 0
@@ -91,18 +88,18 @@ class Load:
         self._clock_s: Callable[[], float] = history.clock_s
         self._lanes = {stream.client.name: _Lanes(stream.client) for stream in streams}
         self._under_way_max = under_way_max
+        self._is_paused = is_paused
         self._stopped = asyncio.Event()
         self._steps: set[asyncio.Task[None]] = set()
 
     def stop(self) -> None:
-        """Let nothing arrive any more; `run` returns when what is under way has ended."""
+        """Start no more steps. `run` returns when those in progress have ended."""
         self._stopped.set()
 
     async def run(self) -> None:
-        """Carry the load until it is stopped, and for as long after it as a request may take.
+        """Send the load until it is stopped, then wait for one request timeout.
 
-        Steps that are still not through then, as those that were to send another request, end
-        without it; a request that was cut short counts as unknown.
+        Steps that are still running then are cancelled, and their requests count as unknown.
 
         Raises:
             ExceptionGroup: a step raised something.
@@ -125,7 +122,7 @@ class Load:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
-        """The load while the block lasts; an exception in a step ends the block, and is raised."""
+        """Run the load during the block. An exception in a step ends the block and is raised."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.run())
@@ -145,6 +142,8 @@ class Load:
             if not await self._is_due(due_s):
                 self.overdue += _passed(due_s, plan, self._clock_s())
                 return
+            if self._is_paused():
+                continue
             self.sent += 1
             late_s = self._late_s(max(due_s, free_s))
             await stream.workload.step(stream.client, _own(rng), due_s + late_s)
@@ -157,6 +156,8 @@ class Load:
         for due_s in plan:
             if not await self._is_due(due_s):
                 return
+            if self._is_paused():
+                continue
             intended_s = due_s + self._late_s(due_s)
             step_rng = _own(rng)
             if lanes.taken >= self._under_way_max:
@@ -169,7 +170,7 @@ class Load:
             task.add_done_callback(self._steps.discard)
 
     def _late_s(self, due_s: float) -> float:
-        """How late the lab is with what could have been done then."""
+        """How long ago something was due. Also keeps the maximum."""
         late_s = max(0.0, self._clock_s() - due_s)
         self.late_s_max = max(self.late_s_max, late_s)
         return late_s
@@ -192,7 +193,7 @@ class Load:
         return False
 
     def _give_up(self, stream: Stream, due_s: float) -> None:
-        """Take down an arrival that cannot be sent; what it would have asked is not known."""
+        """Record an arrival that could not be sent, as a failed read without a key."""
         self.never_sent += 1
         workload = stream.workload
         asked = self._history.invoke(
@@ -209,7 +210,7 @@ class Load:
 
 
 class _Lanes:
-    """A client under as many names as it does things at a time; low numbers are used first."""
+    """One name for each concurrent step of a client. Low numbers are used first."""
 
     def __init__(self, client: LabClient) -> None:
         self._client = client
@@ -234,12 +235,12 @@ class _Lanes:
 
 
 def _own(rng: Random) -> Random:
-    """Dice for one step, so that what it draws does not depend on when others draw."""
+    """A generator for one step, so that its draws do not depend on the order of steps."""
     return Random(rng.getrandbits(_SEED_BITS))
 
 
 def _passed(first_s: float, plan: Iterator[float], now_s: float) -> int:
-    """How many instants of a plan, and `first_s` before them, have come."""
+    """The number of arrivals that are due by now, counting from `first_s`."""
     passed, at_s = 0, first_s
     while at_s <= now_s:
         passed += 1
@@ -248,7 +249,7 @@ def _passed(first_s: float, plan: Iterator[float], now_s: float) -> int:
 
 
 def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
-    """What went wrong first; the others are mostly what came of it."""
+    """The first exception. The others usually follow from it."""
     first = failures.exceptions[0]
     return _first(first) if isinstance(first, BaseExceptionGroup) else first
 

@@ -15,7 +15,7 @@ AFTER_S: Final = 1.5
 CONVERGENCE_S_MAX: Final = 30.0
 
 AROUND_S: Final = 9.0
-"""What a trial takes beside its load: nodes start, replicas become equal, all is read."""
+"""Seconds that a trial needs besides its load: to start, to converge, and to read all keys."""
 
 NOTICED_S: Final = 2.0
 
@@ -51,7 +51,7 @@ class Flow:
     at_random: bool = False
 
     def make(self) -> Workload:
-        """A workload that nobody has used."""
+        """A new instance of the workload."""
         return self.workload(self.mode, **self.options)
 
 
@@ -63,11 +63,15 @@ class Change:
         through: the node that is asked.
         join: new nodes.
         replace: by lost node, the new one that takes its places.
+        leave: members that hand over their data and exit.
+        is_first: it is ordered just before the first fault, which then hits the move.
     """
 
     through: str
     join: tuple[str, ...] = ()
     replace: Mapping[str, str] = field(default_factory=dict)
+    leave: tuple[str, ...] = ()
+    is_first: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,13 +148,7 @@ class TrialPlan:
 def crew(
     sides: Mapping[str, Sequence[str]], *, each: int = 1, roaming: int = 0
 ) -> tuple[ClientPlan, ...]:
-    """Clients for the sides of a cut.
-
-    Args:
-        sides: side, and its nodes.
-        each: how many there are for each node of a side; they ask any node of their side.
-        roaming: how many move between all nodes.
-    """
+    """`each` clients for each node, who ask any node of their side, and `roaming` who ask all."""
     everywhere = tuple(node for nodes in sides.values() for node in nodes)
     pinned = [
         ClientPlan(name=f"{side.lower()}{number}", side=side, nodes=tuple(nodes))
@@ -172,7 +170,7 @@ def in_each(
     at_random: bool = False,
     **options: object,
 ) -> tuple[Flow, ...]:
-    """The same in several modes; see `Flow`."""
+    """One `Flow` of a workload for each mode."""
     return tuple(
         Flow(workload=workload, mode=mode, rate_hz=rate_hz, options=options, at_random=at_random)
         for mode in modes

@@ -1,4 +1,4 @@
-"""Looks at the whole cluster at a fixed interval, and keeps what it saw."""
+"""Samples the figures of all nodes at a fixed interval."""
 
 import asyncio
 from collections import Counter
@@ -15,7 +15,7 @@ from chaos.trial.cluster import Lab
 INTERVAL_S: Final = 0.5
 
 WATCHED_MAX: Final = 20
-"""Objects whose replicas are compared at each look; more would be a load of its own."""
+"""Objects whose replicas are compared in each sample. More would add noticeable load."""
 
 _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 
@@ -23,8 +23,8 @@ _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 class Sampler:
     """Takes samples for as long as it is `running`.
 
-    What became of hints is counted on a node's disk, with the hints, so it outlives the process. If
-    the disk is lost, the last that was seen of it counts.
+    A node's hint counters are on its disk and survive restarts. For a lost disk, the last sample of
+    it counts.
 
     Attributes:
         samples: what was seen so far.
@@ -41,7 +41,7 @@ class Sampler:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Look, again and again, for as long as the block lasts; what goes wrong ends it."""
+        """Take samples during the block. An error in sampling ends the block."""
         async with together() as group:
             looking = group.create_task(self._run())
             yield
@@ -72,11 +72,15 @@ class Sampler:
         self.samples.append(sample)
 
     def disk_lost(self, node: str) -> None:
-        """What a node counts from now on is counted on another disk."""
+        """Keep the node's hint counters so far; its new disk counts from zero."""
         self._disks[node] += 1
 
+    def has_left(self, node: str) -> None:
+        """Leave a node's hints out: it passes the last ones on and exits between two samples."""
+        self._ledgers = {disk: seen for disk, seen in self._ledgers.items() if disk[0] != node}
+
     def hints(self) -> dict[str, int]:
-        """What became of hints, over all nodes and disks; `held` now."""
+        """The hint counters, summed over all nodes and disks, and the hints `held` now."""
         sums = {
             name: sum(int(seen[f"hints_{name}_total"]) for seen in self._ledgers.values())
             for name in _HINT_COUNTERS
@@ -85,7 +89,7 @@ class Sampler:
         return sums | {"held": sum(int(seen["hints_held"]) for seen in newest.values())}
 
     async def _divergent(self, serving: Collection[str]) -> int | None:
-        """Of those that serve: who stands still answers nobody, and a look would take seconds."""
+        """Asks only nodes that serve, because a paused one would delay the sample by seconds."""
         if not self.watched:
             return None
         asked = {
@@ -102,7 +106,7 @@ class Sampler:
 
 
 def _telling(figures: Mapping[str, float]) -> dict[str, float]:
-    """Those that tell something about faults and repairs; the rest is for an operator."""
+    """The figures that concern faults and repair."""
     return {name: value for name, value in figures.items() if name in KEPT}
 
 
@@ -146,5 +150,6 @@ KEPT: Final = frozenset(
         "http_failures_total",
         "http_shed_total",
         "commits_total",
+        "commits_failed_total",
     }
 )

@@ -1,8 +1,7 @@
-"""The lab looks at itself before it says anything about the store.
+"""Checks that all traffic of a cluster passes through the proxies.
 
-A cut that leaks, or a fault that never came about, would let every store pass. So each primitive is
-proved on a scratch connection, and each cluster is first cut apart completely: whoever still hears
-another is not wired through the mesh.
+A cut that leaks would let every store pass. So each cluster is first cut apart completely, and no
+node may then hear from another.
 """
 
 import asyncio
@@ -18,7 +17,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 
 _SILENT_S: Final = 0.3
-"""What was under way when the links were cut has arrived, or never will."""
+"""Time for bytes that were in flight at the cut to arrive."""
 
 _HEARTBEATS: Final = 3
 _TRIES: Final = 3
@@ -30,8 +29,8 @@ _HEARD: Final = "requests_from_peers_total"
 async def leak_test(lab: Lab, heartbeat_interval_s: float) -> Probe:
     """With all links cut, no node hears another for some heartbeats, and no client reaches a node.
 
-    Afterwards all is as before. A node that a busy machine held up may still read what was sent
-    before the cut, or answer late; so it is looked at again. Through a leak it hears on and on.
+    The links are healed afterwards. On a busy machine a node may read old bytes late, so a failed
+    check is repeated. A real leak fails every time.
 
     Raises:
         ClusterError: the nodes do not find each other again.
@@ -60,7 +59,7 @@ async def leak_test(lab: Lab, heartbeat_interval_s: float) -> Probe:
 
 
 async def _leak(lab: Lab, during_s: float) -> str:
-    """Who heard another in a time, in words; "" if nobody did."""
+    """Names the nodes that got requests during this time; "" if none did."""
     nodes = list(lab.nodes)
     before = await lab.observer.figures(nodes)
     await asyncio.sleep(during_s)
@@ -73,7 +72,7 @@ async def _leak(lab: Lab, during_s: float) -> str:
 
 
 async def _leads_somewhere(lab: Lab, link: Link) -> bool:
-    """Whether a client's connection is taken."""
+    """Whether a client can connect."""
     url = urlsplit(lab.mesh.url(link.source, NodeId(link.target)))
     try:
         async with asyncio.timeout(_CONNECT_S_MAX):
@@ -85,7 +84,7 @@ async def _leads_somewhere(lab: Lab, link: Link) -> bool:
 
 
 async def acquainted(lab: Lab) -> None:
-    """Wait until every node takes every other for up.
+    """Wait until every node sees all others up.
 
     Raises:
         ClusterError: they do not, in time.

@@ -1,4 +1,4 @@
-"""What an experiment's script works with: load, faults, waits, and words on what is going on.
+"""The interface of an experiment's script: load, faults, waits and progress messages.
 
     async with stage.load(*traffics):
         await stage.last(3, "all is well")
@@ -28,7 +28,7 @@ from chaos.access.observer import Place
 from chaos.errors import ClusterError
 from chaos.host.waiting import until
 from chaos.model.modes import Mode
-from chaos.model.recording import LATE, Operation, Placement, ReplicaState
+from chaos.model.recording import LATE, Copies, Operation, Placement, ReplicaState
 from chaos.trial.breaking import Breaker
 from chaos.trial.cluster import Lab
 from chaos.trial.last_reads import read_all
@@ -39,10 +39,10 @@ from chaos.workloads.workload import Workload
 from dynamo.errors import DynamoError
 
 NOTICED_S_MAX: Final = 15.0
-"""Until all nodes know whom they do not reach; two seconds is usual."""
+"""The longest wait for all nodes to notice a fault. Two seconds is usual."""
 
 _ACT_S: Final = 0.5
-"""Until requests go by what heartbeats found: a look more, and those under way."""
+"""Time from noticing a fault until all requests are routed around it."""
 
 Say = Callable[[str], None]
 
@@ -68,10 +68,10 @@ class Stage(Breaker):
 
     Attributes:
         plan: what it is made of.
-        history: what clients did.
         clients: by name.
         rng: of this trial, from the run's seed.
         placements: where objects belong.
+        copies: what `count_copies` found.
     """
 
     def __init__(
@@ -86,24 +86,24 @@ class Stage(Breaker):
         clock_s: Callable[[], float],
         say: Say,
     ) -> None:
-        super().__init__(lab, plan.nodes, sampler, clock_s)
+        super().__init__(lab, plan.nodes, sampler, clock_s, history)
         self.plan = plan
-        self.history = history
         self.clients = clients
         self.rng = rng
         self.placements: dict[Place, Placement] = {}
+        self.copies: list[Copies] = []
         self._modes: dict[Place, Mode] = {}
         self.say = say
 
     async def last(self, seconds: float, saying: str) -> None:
-        """Let time go by."""
+        """Show a progress message, and wait."""
         self.say(saying)
         await asyncio.sleep(seconds)
 
     # ---- load
 
     async def prepare(self, *workloads: Workload) -> None:
-        """Put in place what workloads need, and learn where their objects belong."""
+        """Let workloads write their initial data, and look up the primaries of their objects."""
         self.say("preparing")
         for workload in workloads:
             await workload.prepare(self.clients)
@@ -118,6 +118,9 @@ class Stage(Breaker):
         self.say("waiting until no partition moves")
         if await self.lab.settles(self.plan.convergence_s_max):
             self.mark("moved")
+            for node in self.plan.change.leave if self.plan.change else ():
+                self.members = tuple(member for member in self.members if member != node)
+                self._sampler.has_left(node)
         await self._locate(list(self.placements))
         self._watch(self._sampler.watched)
 
@@ -130,7 +133,7 @@ class Stage(Breaker):
 
     @asynccontextmanager
     async def load(self, *traffics: Traffic) -> AsyncIterator[Load]:
-        """Clients ask for as long as the block lasts; what needs preparing is prepared first."""
+        """Run a load during the block. New workloads are prepared first."""
         unknown = [t.workload for t in traffics if not self.placements.keys() >= _places(t)]
         if unknown:
             await self.prepare(*unknown)
@@ -147,7 +150,9 @@ class Stage(Breaker):
             for name in names
         ]
         self.mark("warm")
-        async with Load(streams, self.history, self.rng).running() as load:
+        async with Load(
+            streams, self.history, self.rng, is_paused=lambda: self.pauses > 0
+        ).running() as load:
             yield load
         counted = {
             "arrivals": load.sent,
@@ -155,11 +160,11 @@ class Stage(Breaker):
             "arrivals whose turn never came": load.overdue,
         }
         for name, count in counted.items():
-            self.figures[name] = self.figures.get(name, 0) + count
+            self.count(name, count)
         self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
     async def differing(self) -> int:
-        """How many objects are not held alike by all their primaries.
+        """How many objects differ between their primaries.
 
         Raises:
             ClusterError: a node does not say what it holds.
@@ -169,6 +174,28 @@ class Stage(Breaker):
             if state.primary:
                 digests.setdefault((state.bucket, state.key), set()).add(state.digest)
         return sum(len(found) > 1 for found in digests.values())
+
+    async def count_copies(self, mode: Mode, bucket: str, key: str) -> None:
+        """Record which nodes have an object now.
+
+        Those without it are asked twice: a hint or a copy may have moved between two answers.
+        """
+        from_s, observer, place = self.clock_s(), self.lab.observer, (mode.bucket_type, bucket, key)
+        found = await observer.holders(place, self.serving)
+        lacking = [node for node, has in found.items() if not any(has)]
+        if len(found) - len(lacking) < mode.n:
+            found = {node: has for node, has in found.items() if any(has)}
+            found |= await observer.holders(place, lacking)
+        copies = Copies(
+            bucket=bucket,
+            key=key,
+            from_s=from_s,
+            until_s=self.clock_s(),
+            holders=tuple(node for node, (has_copy, _) in found.items() if has_copy),
+            hinted=tuple(node for node, (_, has_hint) in found.items() if has_hint),
+            silent=tuple(node for node in self.members if node not in found),
+        )
+        self.copies.append(copies)
 
     async def dump(self) -> tuple[ReplicaState, ...]:
         """What every node that serves holds of every object now."""
@@ -181,7 +208,7 @@ class Stage(Breaker):
         return await read_all(self._modes, urls, History(self.clock_s), timeout_s, self.lab.login)
 
     def converged_after_s(self) -> float | None:
-        """From the end of the last fault, or of the load if that was later, until all was equal."""
+        """Seconds from the end of the load and of all faults until the replicas were equal."""
         at_s = {mark.name: mark.at_s for mark in self.marks}
         if "converged" not in at_s:
             return None
@@ -213,7 +240,7 @@ class Stage(Breaker):
         return True
 
     async def converge(self) -> None:
-        """Wait, with nobody asking, until all replicas are equal and no other copy is left."""
+        """Wait, without load, until all replicas are equal and no hint or orphan is left."""
         self.mark("quiet")
         self.say("waiting until all replicas are equal")
 

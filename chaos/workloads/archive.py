@@ -1,4 +1,4 @@
-"""Many keys with values of some size, which nobody asks for: data that is only there."""
+"""Many keys with sizeable values, which are never read: data for repair to copy."""
 
 from collections.abc import Collection, Mapping
 from random import Random
@@ -6,7 +6,7 @@ from random import Random
 from chaos.access.clients import LabClient
 from chaos.errors import ClusterError
 from chaos.model.modes import Mode
-from chaos.workloads.workload import Memory, Workload
+from chaos.workloads.workload import Memory, Workload, in_turn
 
 
 class Archive(Workload):
@@ -15,22 +15,13 @@ class Archive(Workload):
     def __init__(
         self, mode: Mode, *, keys: int = 600, value_bytes: int = 1000, name: str = "archive"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many.
-            value_bytes: how large each value is, beside its name.
-            name: see `Workload`.
-        """
+        """Each value has `value_bytes` besides its name."""
         super().__init__(name, mode, keys=keys)
         self.value_bytes = value_bytes
         self._memory = Memory()
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        everybody = list(clients.values())
-        writers = {key: everybody[n % len(everybody)] for n, key in enumerate(self.keys)}
-        self._memory.begin(await self._preload(writers, self._payload))
+        self._memory.begin(await self._preload(in_turn(self.keys, clients), self._payload))
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         await self._replace(client, rng.choice(self.keys), rng, intended_s)

@@ -1,7 +1,7 @@
 """Writes without a context: each is concurrent with all others, and must stay beside them.
 
-Siblings that nobody settles pile up until the store refuses more. So each side settles its keys now
-and then: a client reads, and writes with the context of what it was shown.
+The store limits siblings. So each side resolves its keys now and then: a client reads a key, and
+writes it with that context.
 """
 
 from random import Random
@@ -13,27 +13,20 @@ from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload
 
 UNSETTLED_MAX: Final = 8
-"""Blind writes of one side to a key before it settles it: with three sides below 30 siblings."""
+"""A side resolves a key after this many blind writes, so three sides make under 30 siblings."""
 
 
 class Blind(Workload):
     """Blind writes of few keys."""
 
     def __init__(self, mode: Mode, *, keys: int = 4, name: str = "blind") -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many.
-            name: see `Workload`.
-        """
         super().__init__(name, mode, keys=keys)
         self._unsettled: dict[tuple[str, str], int] = {}
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         whose = (client.side, key)
-        # Counted when it is sent: a write that fails may be there all the same.
+        # Counted when it is sent, because a write that fails may be stored anyway.
         unsettled = self._unsettled.get(whose, 0)
         if unsettled < UNSETTLED_MAX:
             self._unsettled[whose] = unsettled + 1

@@ -1,8 +1,7 @@
-"""Bulk: some thousand small writes, done before anything is broken.
+"""Some thousand small writes before the first fault, to find a store that loses one in 500.
 
-A store that loses one write in 500 is found out only if each of its nodes is asked for more. What
-costs most is to look at every object in the end. So a few hundred keys take many writes each, none
-of which knows of another: all must be there as siblings, and one look at a replica shows them.
+Reading every object in the end costs most. So a few hundred keys take many blind writes each. All
+must remain as siblings, which one read of a replica shows.
 """
 
 from collections.abc import Mapping
@@ -10,11 +9,11 @@ from random import Random
 
 from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
-from chaos.workloads.workload import Workload
+from chaos.workloads.workload import Workload, in_turn
 
 
 class Bulk(Workload):
-    """A step reads a key, and may put one value in place of all that it is shown."""
+    """A step reads a key, and may replace all its siblings by one value."""
 
     is_sequential = True
 
@@ -27,28 +26,17 @@ class Bulk(Workload):
         replace_fraction: float = 0.5,
         name: str = "bulk",
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many.
-            each: how often each is written before the first step; 1 where the last write wins, as
-                that keeps one value of a key.
-            replace_fraction: share of steps that write.
-            name: see `Workload`.
-        """
+        """Each key is written `each` times before the load; use 1 with last-write-wins."""
         super().__init__(name, mode, keys=keys)
         self._each = each
         self._replace_fraction = replace_fraction
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        everybody = list(clients.values())
         for turn in range(self._each):
             first = turn % len(self.keys)
             # Nodes are asked in turn: each writes as much as the others, and every key.
             keys = self.keys[first:] + self.keys[:first]
-            writers = {key: everybody[n % len(everybody)] for n, key in enumerate(keys)}
-            await self._preload(writers, returning=False)
+            await self._preload(in_turn(keys, clients), returning=False)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key, replaces = rng.choice(self.keys), rng.random() < self._replace_fraction

@@ -1,4 +1,4 @@
-"""Shopping carts, Dynamo's own example: put something in, take something out, never be refused.
+"""Shopping carts, the example of the Dynamo paper: clients add and remove items.
 
 Siblings are merged by union where they are read (Dynamo 4.4): nothing that was added is lost, and
 what was removed in one sibling returns from another.
@@ -14,7 +14,7 @@ from chaos.workloads.elements import elements, payload
 from chaos.workloads.workload import Workload
 
 ITEMS_MAX: Final = 20
-"""A fuller cart is only emptied."""
+"""From a cart with this many items, clients only remove."""
 
 
 class Cart(Workload):
@@ -25,14 +25,7 @@ class Cart(Workload):
     def __init__(
         self, mode: Mode, *, keys: int = 5, remove_fraction: float = 0.3, name: str = "cart"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many carts.
-            remove_fraction: share of steps that take something out of a cart, if there is anything.
-            name: see `Workload`.
-        """
+        """`remove_fraction` of the steps remove an item, if the cart has one."""
         super().__init__(name, mode, keys=keys)
         self._remove_fraction = remove_fraction
         self._items = count(1)

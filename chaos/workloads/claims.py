@@ -20,14 +20,7 @@ class Claims(Workload):
     def __init__(
         self, mode: Mode, *, keys: int = 4, release_fraction: float = 0.3, name: str = "claims"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many names; with few of them, most claims are refused.
-            release_fraction: share of steps that read a name, and delete the claims shown.
-            name: see `Workload`.
-        """
+        """`release_fraction` of the steps delete a name's claims."""
         super().__init__(name, mode, keys=keys)
         self._release_fraction = release_fraction
 

@@ -11,26 +11,22 @@ from chaos.workloads.workload import Workload
 
 
 class Deletes(Workload):
-    """A step reads; what is there it deletes or replaces, what is not it writes."""
+    """A step reads a key. It deletes or replaces a value, and writes one if there is none."""
 
     is_sequential = True
 
     def __init__(
         self, mode: Mode, *, keys: int = 6, delete_fraction: float = 0.6, name: str = "deletes"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many.
-            delete_fraction: of the steps that find something, how many delete it.
-            name: see `Workload`.
-        """
+        """Of the steps that find a value, `delete_fraction` delete it."""
         super().__init__(name, mode, keys=keys)
         self._delete_fraction = delete_fraction
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, deletes = rng.choice(self.keys), rng.random() < self._delete_fraction
+        await self._change(client, rng.choice(self.keys), rng, intended_s)
+
+    async def _change(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
+        deletes = rng.random() < self._delete_fraction
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown and deletes:
             await self._delete(client, key, rng, based_on=reply)

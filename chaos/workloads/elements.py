@@ -1,4 +1,4 @@
-"""What became of the elements of sets and the items of carts, by the history and the end. Pure.
+"""Finds the lost and returned elements of sets and carts, from history and final state. Pure.
 
 A value's payload lists its elements. Concurrent values are one set: their union (Dynamo 4.4, where
 the cart is the example). What a write added or removed follows from what it was based on.
@@ -14,12 +14,12 @@ _BETWEEN = ","
 
 
 def payload(elements: Iterable[str]) -> str:
-    """Elements as a value carries them."""
+    """The payload of a value with these elements."""
     return _BETWEEN.join(sorted(elements))
 
 
 def elements(values: Iterable[str]) -> frozenset[str]:
-    """The union of what values carry; what is no whole value of this lab carries nothing."""
+    """The union of the elements in these values. A damaged value has none."""
     known = filter(None, map(named, values))
     return frozenset(e for value in known if value.payload for e in value.payload.split(_BETWEEN))
 
@@ -37,7 +37,7 @@ def held(states: Iterable[ReplicaState], bucket: str, key: str) -> frozenset[str
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """What one write changed of what its client had been shown.
+    """The difference between what a client read and what it wrote.
 
     Attributes:
         write: the operation.
@@ -51,11 +51,7 @@ class Change:
 
 
 def changes(operations: Iterable[Operation]) -> Iterator[Change]:
-    """The writes of sets, and what each changed.
-
-    Args:
-        operations: of one object, in the order of `index`, all of them.
-    """
+    """What each write changed. `operations` are all of one object, by `index`."""
     shown: dict[int, frozenset[str]] = {}
     for operation in operations:
         if operation.shown is not None:
@@ -109,27 +105,22 @@ class SetOutcome:
 
     @property
     def unacknowledged(self) -> frozenset[str]:
-        """There, although nobody was told so."""
+        """Present in the end, although the write was not acknowledged."""
         return self.survivors - self.acknowledged
 
     @property
     def acknowledged_percent(self) -> float:
-        """Of those that were sent."""
+        """Acknowledged elements, in percent of those sent."""
         return 100 * len(self.acknowledged) / len(self.sent) if self.sent else 0.0
 
     @property
     def lost_percent(self) -> float:
-        """Of those that were acknowledged."""
+        """Lost elements, in percent of those acknowledged."""
         return 100 * len(self.lost) / len(self.acknowledged) if self.acknowledged else 0.0
 
 
 def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:
-    """What became of a set.
-
-    Args:
-        operations: of one object, in the order of `index`, all of them.
-        values: what is there in the end.
-    """
+    """The outcome for one set, from all its operations by `index` and its final `values`."""
     history = list(operations)
     adds = {element: change.write for change in changes(history) for element in change.added}
     acknowledged = {e for e, write in adds.items() if write.outcome is Outcome.OK}
@@ -144,7 +135,7 @@ def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOu
 
 
 def _losses(operations: list[Operation], lost: dict[str, Operation]) -> Iterator[Loss]:
-    """Who noticed first, and what was there instead."""
+    """For each lost element, the first read that missed it and the write that it showed instead."""
     writers = {op.written: op.index for op in operations if op.written is not None}
     reads = [(op, elements(op.shown)) for op in operations if not op.is_write and op.shown]
     for element, write in lost.items():
@@ -186,12 +177,7 @@ class CartOutcome:
 
 
 def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> CartOutcome:
-    """What became of a cart.
-
-    Args:
-        operations: of one object, in the order of `index`, all of them.
-        values: what is there in the end.
-    """
+    """The outcome for one cart, from all its operations by `index` and its final `values`."""
     added, removed, perhaps_removed = set[str](), set[str](), set[str]()
     for change in changes(operations):
         if change.write.outcome is Outcome.OK:

@@ -1,30 +1,67 @@
-"""Keys that are written once, each: their values say for good who wrote them, and by what clock."""
+"""Keys that are written once. No later write heals a loss, or hides which clock dated a value."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Iterable, Mapping
 from random import Random
 
 from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
-from chaos.workloads.workload import Workload
+from chaos.workloads.workload import Workload, in_turn
 
 
 class Once(Workload):
-    """A step writes the next key; when none is left it does nothing."""
+    """A step writes the next keys, through one node. When none is left, it reads one.
 
-    def __init__(self, mode: Mode, *, keys: int, name: str = "once") -> None:
-        """Name the objects; arguments as for all workloads."""
+    Attributes:
+        acknowledged: the keys whose write was, in that order.
+    """
+
+    def __init__(
+        self,
+        mode: Mode,
+        *,
+        keys: int,
+        preloaded: int = 0,
+        burst: int = 1,
+        filler_bytes: int = 0,
+        name: str = "once",
+    ) -> None:
+        """`preloaded` keys are written before the load, and `burst` in each step, in bulk."""
         super().__init__(name, mode, keys=keys)
-        self._left = dict.fromkeys(self.keys)
+        self.acknowledged: list[str] = []
+        self._preloaded = self.keys[:preloaded]
+        self._left = dict.fromkeys(self.keys[preloaded:])
+        self._burst = burst
+        self._filler_bytes = filler_bytes
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        self.acknowledged += await self._preload(in_turn(self._preloaded, clients))
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        for key in [*self._left][:1]:
-            del self._left[key]
-            await self._put(client, key, rng, based_on=None, intended_s=intended_s)
+        if self._left:
+            node = client.draw_node(rng)
+            client = client.in_bulk(self.mode, self.bucket, node) if self._burst > 1 else client
+            await self.write(client, node, self._left, self._burst, intended_s)
+        else:
+            await self._get(client, rng.choice(self.keys), rng, intended_s)
 
     async def write(
-        self, client: LabClient, node: str, keys: Iterable[str], writes_max: int
+        self,
+        client: LabClient,
+        node: str,
+        keys: Iterable[str],
+        writes_max: int,
+        intended_s: float | None = None,
     ) -> None:
         """Have a node write some of these keys, of those that nobody wrote yet."""
-        for key in [key for key in keys if key in self._left][:writes_max]:
+
+        async def put(key: str) -> None:
+            where = (self.mode, self.name, self.bucket, key, node)
+            reply = await client.put(*where, filler_bytes=self._filler_bytes, intended_s=intended_s)
+            if reply.is_ok:
+                self.acknowledged.append(key)
+
+        chosen = [key for key in keys if key in self._left][:writes_max]
+        for key in chosen:
             del self._left[key]
-            await client.put(self.mode, self.name, self.bucket, key, node)
+        await asyncio.gather(*map(put, chosen))

@@ -18,10 +18,10 @@ from chaos.model.recording import Placement
 from chaos.workloads.workload import Memory, Workload
 
 READS_AFTER: Final = 2
-"""What a reader still asks for once the write has returned."""
+"""Reads that each reader makes after the write has returned."""
 
 READS_MAX: Final = 20
-"""Of one reader; a write that hangs must not fill the history."""
+"""The most reads of one reader in a race, in case the write hangs."""
 
 
 class Races(Workload):
@@ -38,15 +38,7 @@ class Races(Workload):
         keys: int,
         name: str = "races",
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            readers: names of the clients that read; whoever has the stream writes.
-            written_at: the node that is asked to write.
-            keys: how many; those that have a primary there are raced for.
-            name: see `Workload`.
-        """
+        """`readers` are clients. Writes go to `written_at`, for keys that it is a primary of."""
         super().__init__(name, mode, keys=keys)
         self._written_at = written_at
         self._reader_names = tuple(readers)
@@ -60,7 +52,7 @@ class Races(Workload):
         self._memory.begin(await self._preload(dict.fromkeys(self.keys, writer)))
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        """Be told where the objects belong, by bucket and key.
+        """Choose the keys to race for, from the primaries of all keys.
 
         Raises:
             SettingError: no key has the primaries that a race needs.

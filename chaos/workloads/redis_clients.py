@@ -17,7 +17,7 @@ from chaos.workloads.workload import Workload
 _DATABASES: Final = {"sessions": "0", "counters": "1", "locks": "2"}
 
 _LOCKS_PER_S: Final = 4
-"""All clients want the same lock, and so often they turn to a new one."""
+"""All clients compete for one lock, and turn to a new one this often."""
 
 
 class RedisClients(Workload):

@@ -10,7 +10,7 @@ from random import Random
 from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
 from chaos.workloads.sizes import draw_filler_bytes
-from chaos.workloads.workload import Memory, Workload
+from chaos.workloads.workload import Memory, Workload, in_turn
 
 
 class Registers(Workload):
@@ -19,22 +19,13 @@ class Registers(Workload):
     def __init__(
         self, mode: Mode, *, keys: int = 200, read_fraction: float = 0.5, name: str = "registers"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many.
-            read_fraction: share of reads, from 0 to 1.
-            name: see `Workload`.
-        """
+        """`read_fraction` of the steps are reads."""
         super().__init__(name, mode, keys=keys)
         self._read_fraction = read_fraction
         self._memory = Memory()
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        everybody = list(clients.values())
-        writers = {key: everybody[n % len(everybody)] for n, key in enumerate(self.keys)}
-        self._memory.begin(await self._preload(writers))
+        self._memory.begin(await self._preload(in_turn(self.keys, clients)))
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)

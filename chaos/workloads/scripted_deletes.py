@@ -1,6 +1,6 @@
-"""Keys with a fate: which of them a script deletes, and which it writes again, while others read.
+"""Groups of keys that a script deletes or writes again, while clients read them.
 
-A fate comes over all keys that have it at once, and each change is based on a read.
+The script changes all keys of a group (a `Fate`) together, each with the context of a read.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from chaos.model.modes import Mode
 from chaos.workloads.workload import Workload
 
 LOOK: Final = "look"
-"""The note of reads that look what a node shows of a key."""
+"""The note of the reads with which a script checks a key."""
 
 _LANES: Final = 4
 _TRIES: Final = 4
@@ -33,16 +33,10 @@ class Fate(enum.StrEnum):
 
 
 class Doomed(Workload):
-    """A step reads a key; the rest is for the script to do."""
+    """A step reads a key. The script does the writes and deletes."""
 
     def __init__(self, mode: Mode, *, each: int = 10, name: str = "doomed") -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            each: how many keys have each fate.
-            name: see `Workload`.
-        """
+        """There are `each` keys for each fate."""
         super().__init__(name, mode, keys=each * len(Fate))
         fates = list(Fate)
         self._fates = {key: fates[number % len(fates)] for number, key in enumerate(self.keys)}

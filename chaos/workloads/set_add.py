@@ -17,7 +17,7 @@ from chaos.workloads.workload import Workload
 
 
 class SetAdd(Workload):
-    """Elements are numbers, each added by one client, once, and tried no second time."""
+    """Elements are numbers. Each is added once, without a retry."""
 
     is_sequential = True
 
@@ -29,15 +29,7 @@ class SetAdd(Workload):
         lock: asyncio.Lock | None = None,
         name: str = "set-add",
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many sets.
-            lock: held by a client from its read to its write; it reaches everybody at once,
-                whatever the network does, which no real lock can. Waiting for it counts as latency.
-            name: see `Workload`.
-        """
+        """A client holds `lock` from its read to its write. No network fault affects the lock."""
         super().__init__(name, mode, keys=keys)
         self._lock = lock
         self._elements = count(1)

@@ -1,4 +1,4 @@
-"""How long the values of a workload are that does not measure what a size costs."""
+"""Random sizes of values, for workloads that do not measure the cost of size."""
 
 from random import Random
 from typing import Final

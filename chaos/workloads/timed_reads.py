@@ -1,4 +1,4 @@
-"""Looks: after each acknowledgement of a write, one read at each of some set times.
+"""Reads at fixed delays after each acknowledged write, to measure staleness.
 
 Each write is read once at each time, by a reader and through a node that nobody else asked for it,
 so the reads of one time are independent of each other, and their share of hits is an average.
@@ -24,14 +24,7 @@ class Looks(Workload):
     def __init__(
         self, mode: Mode, *, readers: Mapping[str, float], keys: int, name: str = "looks"
     ) -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            readers: name of each client that reads, and how long after the acknowledgement.
-            keys: how many.
-            name: see `Workload`.
-        """
+        """`readers` has each reading client's delay after the acknowledgement."""
         super().__init__(name, mode, keys=keys)
         self._lags_s = sorted(readers.items(), key=lambda reader: reader[1])
         self._readers: list[tuple[LabClient, float]] = []
@@ -45,7 +38,7 @@ class Looks(Workload):
         self._memory.begin(await self._preload(dict.fromkeys(self.keys, writer)))
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        """Be told where the objects belong, by bucket and key; primaries are asked in turn."""
+        """Choose the node that writes each key: its primaries, in turn."""
         self._written_at = {
             key: primaries[number % len(primaries)]
             for number, key in enumerate(self.keys)
@@ -91,11 +84,11 @@ class Looks(Workload):
 
 
 def lag_note(lag_s: float) -> str:
-    """What stands in the history beside a read so long after an acknowledgement."""
+    """The note of a read with this delay after the acknowledgement."""
     return f"lag_ms={lag_s * 1000:g}"
 
 
 def _lane(reader: LabClient, writer: LabClient) -> LabClient:
-    """A name of its own for each of several reads at a time, as the writer has one."""
+    """The reader's lane with the same number as the writer's."""
     number = writer.name.removeprefix(f"{writer.base}.")
     return reader.lane(int(number)) if number.isdecimal() else reader

@@ -21,7 +21,7 @@ class Traced(Workload):
     """A step reads a key through any node, or writes it through any of its primaries, in turn."""
 
     def __init__(self, mode: Mode, *, keys: int = 40, name: str = "traced") -> None:
-        """Name the objects; what matters of the mode is how conflicts are settled."""
+        """Of the mode, only `conflicts` matters."""
         super().__init__(name, mode, keys=keys)
         self._primaries: dict[str, tuple[str, ...]] = {}
         self._memory = Memory()
@@ -33,7 +33,7 @@ class Traced(Workload):
         self._memory.begin(await self._preload(writers))
 
     def locate(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        """Be told where the objects belong, by bucket and key."""
+        """Learn the primaries of each key."""
         self._primaries = {key: placements[self.bucket, key].primaries for key in self.keys}
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
@@ -69,7 +69,7 @@ class Traced(Workload):
 
 
 def _told(account: Account) -> str:
-    """How long each replica took, as it stands in the history."""
+    """The note that records how long each replica took."""
     took = [
         f"{answer.node}={answer.took_ms:g}"
         for answer in account.replicas

@@ -1,6 +1,6 @@
-"""Clients add to the same sets in turns: who writes which set in which round is said by a script.
+"""Clients add to the same sets in rounds, and a script says who writes which set.
 
-So of two writes it is known which came last, by a clock that all clients share.
+So the order of any two writes of a set is known.
 """
 
 from collections import deque
@@ -24,13 +24,6 @@ class Turns(Workload):
     is_sequential = True
 
     def __init__(self, mode: Mode, *, keys: int, name: str = "turns") -> None:
-        """Name the objects.
-
-        Args:
-            mode: of all requests.
-            keys: how many sets.
-            name: see `Workload`.
-        """
         super().__init__(name, mode, keys=keys)
         self._elements = count(1)
         self._turns: dict[str, deque[str]] = {}

@@ -1,4 +1,4 @@
-"""What all workloads are: steps of clients, over objects that nobody else uses.
+"""The base of all workloads: a step that clients repeat, on objects of its own.
 
 Several workloads, and one workload in several modes, run side by side in one cluster; so each has
 a bucket of its own, named after both.
@@ -6,7 +6,8 @@ a bucket of its own, named after both.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import cycle
 from random import Random
 from typing import ClassVar, Final
 
@@ -20,9 +21,9 @@ PRELOAD: Final = "preload"
 """The note of operations that put objects in place before anything is broken."""
 
 UNKNOWN_MAX: Final = 8
-"""Writes of one client to a key of which it does not know what became, before it looks again.
+"""A client reads a key again after this many writes of it with an unknown outcome.
 
-Each may be there as a sibling, since all have the context of the last answer; the store takes 100.
+Each of them may have become a sibling, and the store allows 100.
 """
 
 _PRELOADS_AT_ONCE: Final = 20
@@ -50,28 +51,15 @@ class Workload(ABC):
         self.keys = tuple(f"k{number}" for number in range(keys))
 
     def objects(self) -> tuple[Place, ...]:
-        """All places it touches."""
-        return tuple((str(self.mode.conflicts), self.bucket, key) for key in self.keys)
+        """Bucket type, bucket and key of each of its objects."""
+        return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:  # noqa: B027 - few need it
-        """Put in place what must be there before the first step.
-
-        Args:
-            clients: all of the trial, by name.
-
-        Raises:
-            ClusterError: the cluster does not take it.
-        """
+        """Write the initial data with these clients. Raises `ClusterError` if that fails."""
 
     @abstractmethod
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        """What a client does at one arrival.
-
-        Args:
-            client: does it.
-            rng: for all choices; nobody else draws from it.
-            intended_s: when the first request is due; others follow as soon as they can.
-        """
+        """Do one step. Its first request is due at `intended_s`. All choices come from `rng`."""
 
     async def _get(
         self, client: LabClient, key: str, rng: Random, intended_s: float | None = None
@@ -111,18 +99,12 @@ class Workload(ABC):
     async def _preload(
         self, writers: Mapping[str, LabClient], payload: str = "", *, returning: bool = True
     ) -> dict[str, Reply]:
-        """Write each key once, without a context.
+        """Write each key once with its client, without a context, and return the replies by key.
 
-        Args:
-            writers: key, and who writes it.
-            payload: what every value is about.
-            returning: whether the replies show the keys, with contexts for the next writes.
-
-        Returns:
-            For each key, the reply to its write.
+        With `returning`, the replies have contexts for the next writes.
 
         Raises:
-            ClusterError: the cluster does not take it.
+            ClusterError: a write failed repeatedly.
         """
         room = asyncio.Semaphore(_PRELOADS_AT_ONCE)
 
@@ -149,6 +131,11 @@ class Workload(ABC):
         return dict(zip(writers, replies, strict=True))
 
 
+def in_turn(keys: Sequence[str], clients: Mapping[str, LabClient]) -> dict[str, LabClient]:
+    """A writer for each key; the clients take turns."""
+    return dict(zip(keys, cycle(clients.values())))
+
+
 class Memory:
     """What clients were last shown of each key, to base their next write of it on.
 
@@ -173,7 +160,7 @@ class Memory:
         return self._unknown.get((client.base, key), 0) >= UNKNOWN_MAX
 
     def note(self, client: LabClient, key: str, reply: Reply) -> None:
-        """Keep what a client was shown. Without a context it is no better than what it had."""
+        """Remember a reply, if it has a context, and count writes with an unknown outcome."""
         which = (client.base, key)
         if reply.outcome is Outcome.INFO:
             self._unknown[which] = self._unknown.get(which, 0) + 1

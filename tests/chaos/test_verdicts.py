@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from chaos.checkers import copies, integrity, lists
+
 ROOT = Path(__file__).parents[2]
 
 RUN_S_MAX = 170.0
@@ -29,7 +31,9 @@ REFUSED = "a refused write is never seen"
 FOUND_BY = {
     "acknowledges_before_commit": ("kill-storm", LOST),
     "answers_reads_from_one_replica": ("quorum-is-not-atomic", OVERLAP),
+    "batch_hides_failed_writes": ("bad-disks", copies.ON_W_NODES),
     "calls_timeouts_definite": ("half-split", REFUSED),
+    "checkpoint_moves_the_mark_first": ("timed-kills", LOST),
     "checks_conditions_after_writing": ("baseline", REFUSED),
     "compares_counts_of_keys": ("lost-disk", EQUAL),
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
@@ -44,20 +48,26 @@ FOUND_BY = {
     "drops_by_time": ("expiry", "no deleted or replaced value comes back"),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
+    "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE),
     "forgets_the_context_of_a_delete": ("deletes", "no deleted or replaced value comes back"),
     "forgets_tombstones_early": ("deletes", "no deleted or replaced value comes back"),
     "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
+    "hedge_answers_with_what_it_has": ("quorum-is-not-atomic", OVERLAP),
+    "hints_lose_metadata": ("lost-zone", integrity.RULE),
     "ignores_contexts": ("cart", SIBLINGS),
+    "joint_quorum_counts_the_union": ("growth-in-split", OVERLAP),
     "keeps_hints_in_memory": (
         "hinted-handoff",
         "hints survive a crash of the node that holds them",
     ),
     "knows_nothing_after_a_restart": ("kill-storm", OVERLAP),
+    "lists_ask_one_replica": ("many-keys", lists.RULE),
     "merges_by_wall_clock": ("siblings-or-clocks", LOST),
     "never_compares_the_last_partition": ("lost-disk", EQUAL),
     "never_flushes": ("power-cut", LOST),
     "prunes_long_clocks": ("kill-storm", "no deleted or replaced value comes back"),
     "repairs_with_the_older_state": ("read-repair", "one read repairs the replicas of its key"),
+    "replay_drops_the_last_frame": ("timed-kills", LOST),
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "trusts_its_own_clock": ("expiry", "a value lives as long as its TTL says, through every node"),
 }
@@ -122,3 +132,11 @@ def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
 )
 def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "experiment", ["timed-kills", "bad-disks", "stalled-move", "many-keys", "lost-zone"]
+)
+def test_the_sound_store_passes_where_rare_bugs_are_found(experiment, toxiproxy_bin, tmp_path):
+    assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "drop") == (PASS, {})

@@ -48,6 +48,7 @@ from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
+from tests.planted.data_bugs import DATA_BUGS
 from tests.planted.expiry_bugs import drops_by_time, trusts_its_own_clock
 from tests.planted.replacing import Bug, Wrong, replaced
 
@@ -387,6 +388,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         drops_by_time,
         trusts_its_own_clock,
         *CLUSTER_BUGS,
+        *DATA_BUGS,
     )
 }
 """By name, as `python -m tests.planted NAME serve ...` wants it."""

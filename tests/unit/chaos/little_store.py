@@ -38,6 +38,7 @@ class LittleStore:
         siblings: the most that there ever were of one object.
         kept_bytes_max: a bug if it is set: what is behind so many bytes of a value is lost.
         stores_refused: a bug: a write whose condition does not hold is refused, and stored.
+        changed_headers: a bug: values are stored with these headers in place of their own.
     """
 
     def __init__(self) -> None:
@@ -46,7 +47,9 @@ class LittleStore:
         self.siblings = 0
         self.kept_bytes_max: int | None = None
         self.stores_refused = False
+        self.changed_headers: dict[str, str] = {}
         self._objects: dict[str, Object] = {}
+        self._headers: dict[bytes, dict[str, str]] = {}
         application = web.Application(client_max_size=0)  # 0: no limit
         application.router.add_route("*", "/{path:.*}", self._answer)
         self._server = TestServer(application)
@@ -87,9 +90,12 @@ class LittleStore:
         body = await request.read()
         if self.instead is not None and (answer := await self.instead(request)):
             return answer
+        if "keys" in request.query:
+            keys = [path.rpartition("/")[2] for path in self._objects if self.bodies(path)]
+            return web.Response(text=json.dumps({"keys": keys}) + '{"keys": []}')
         held = self._objects.setdefault(request.path, Object())
         if request.method == "GET":
-            return _shown(held)
+            return _shown(held, self._headers)
         is_refused = "If-None-Match" in request.headers and bool(self.bodies(request.path))
         if is_refused and not self.stores_refused:
             return web.Response(status=412)
@@ -100,16 +106,25 @@ class LittleStore:
             seen = set(held.siblings)
         held.siblings = {n: value for n, value in held.siblings.items() if n not in seen}
         held.writes += 1
+        self._headers[body[: self.kept_bytes_max]] = {
+            name: self.changed_headers.get(name.lower(), text)
+            for name, text in request.headers.items()
+            if name.lower().startswith(("content-type", "x-riak-meta-"))
+        }
         held.siblings[held.writes] = (
             None if request.method == "DELETE" else body[: self.kept_bytes_max]
         )
         self.siblings = max(self.siblings, len(held.siblings))
         if is_refused:
             return web.Response(status=412)
-        return _shown(held) if "returnbody" in request.query else web.Response(status=204)
+        return (
+            _shown(held, self._headers)
+            if "returnbody" in request.query
+            else web.Response(status=204)
+        )
 
 
-def _shown(held: Object) -> web.Response:
+def _shown(held: Object, own: dict[bytes, dict[str, str]]) -> web.Response:
     context = {"X-Riak-Vclock": base64.b64encode(json.dumps(list(held.siblings)).encode()).decode()}
     if not held.siblings:
         return web.Response(status=404, text="not found\n")
@@ -119,11 +134,11 @@ def _shown(held: Object) -> web.Response:
         )
     if len(held.siblings) == 1:
         [value] = held.siblings.values()
-        return web.Response(body=value, content_type="text/plain", headers=context)
+        return web.Response(body=value, headers=own[value] | context)
     parts = [
         b"\r\n--x\r\nX-Riak-Deleted: true\r\n\r\n"
         if value is None
-        else b"\r\n--x\r\nContent-Type: text/plain\r\n\r\n" + value
+        else "\r\n".join(["\r\n--x", *map(": ".join, own[value].items()), "\r\n"]).encode() + value
         for value in held.siblings.values()
     ]
     headers = {"Content-Type": "multipart/mixed; boundary=x"} | context

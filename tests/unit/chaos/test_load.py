@@ -283,3 +283,20 @@ async def test_a_client_cannot_have_two_streams_of_one_workload(history: History
     stream = Stream(workload=Steps(), client=client(history), rate_hz=1)
     with pytest.raises(SettingError, match="c1 has two streams"):
         load(history, stream, stream)
+
+
+@pytest.mark.parametrize("sequential", [False, True])
+async def test_arrivals_in_a_pause_are_left_out(history, sequential):
+    pauses, left = [False, True, True, True], []
+
+    async def note(_):
+        left.append(len(pauses))
+
+    def is_paused():
+        return bool(pauses) and pauses.pop(0)
+
+    steps = Steps(note)
+    stream = Stream(workload=steps, client=client(history), rate_hz=1000, sequential=sequential)
+    async with Load([stream], history, Random(1), is_paused=is_paused).running():
+        await steps.until_begun(2)
+    assert left[1] == 0

@@ -46,6 +46,7 @@ class Door:
             "values": [
                 {
                     "body_base64": base64.b64encode(value).decode(),
+                    "content_type": "text/csv",
                     "deleted": value == b"",
                     "modified_at_ms": 1_700_000_000_000 + number,
                 }

@@ -43,6 +43,11 @@ def test_what_nodes_usually_say_is_no_problem(directory: Path) -> None:
     assert _problems(directory) == []
 
 
+def test_an_error_that_a_fault_calls_for_is_no_problem_unless_nobody_caught_it(directory):
+    logged(directory, "n1", {"level": "error", "reason": "no room"}, "Traceback: no room")
+    assert _problems(directory, ["no room"]) == ["n1: Traceback: no room"]
+
+
 @pytest.mark.parametrize("level", ["error", "ERROR", "critical"])
 def test_an_error_in_a_log_is_a_problem(directory: Path, level: str) -> None:
     line = {"level": level, "message": "the store is gone"}

@@ -96,7 +96,7 @@ async def test_what_a_fault_is_called_and_what_it_hit_are_for_a_legend(cluster: 
         ("cut", "n1 | n2 n3, dropped", tuple(str(way) for way in sorted(SIDES))),
         ("latency", "slow", ("n1>n2",)),
         ("kill", "n1 killed", ("n1",)),
-        ("pause", "n1 stands still", ("n1",)),
+        ("pause", "n1 paused", ("n1",)),
         ("clock", "the clock of n1 is -30 s off", ("n1",)),
     ]
 

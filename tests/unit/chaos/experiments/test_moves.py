@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.experiments.moves import all_answered, what_clients_saw
+from chaos.experiments.moves import all_answered, phases, what_clients_saw
 from chaos.model.findings import Verdict
 from chaos.model.modes import Mode
-from chaos.model.recording import Action, ReplicaState
+from chaos.model.recording import Action, Edge, ReplicaState
 from tests.unit.chaos.checkers.histories import marks
 from tests.unit.chaos.experiments.recordings import Cut
 
@@ -29,6 +29,18 @@ def test_requests_are_counted_by_phase():
     assert findings.rules[0].verdict is Verdict.PASS
 
 
+def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
+    made = trial()
+    slow = replace(made.head.faults[0], began=Edge(from_s=9.0, until_s=10.0))
+    assert phases(replace(made, head=replace(made.head, faults=(slow,))))["before"].until_s == 9.0
+
+
+def test_a_move_may_begin_before_the_fault_and_outlast_it():
+    made = trial()
+    parts = phases(replace(made, head=replace(made.head, marks=marks(ordered=8.0, moved=25.0))))
+    assert [part.from_s for part in parts.values()] == [0, 8, 10, 20, 25]
+
+
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
 def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
     assert what_clients_saw([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
@@ -37,3 +49,10 @@ def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
 @pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])
 def test_only_failures_after_the_order_are_held_against_the_move(at_s, verdict):
     assert all_answered([trial(fails_at_s=at_s)]).rules[0].verdict is verdict
+
+
+@pytest.mark.parametrize(("at_s", "verdict"), [(9.0, Verdict.PASS), (11.0, Verdict.FAIL)])
+def test_without_a_move_failures_count_from_the_fault_on(at_s, verdict):
+    made = trial(fails_at_s=at_s)
+    made = replace(made, head=replace(made.head, marks=marks(broken=10.0)))
+    assert all_answered([made]).rules[0].verdict is verdict

@@ -1,5 +1,6 @@
 """What a soak draws: the same from the same seed, within bounds, and in time all that there is."""
 
+import sys
 from collections import Counter
 from itertools import pairwise
 
@@ -8,14 +9,28 @@ from hypothesis import strategies as st
 
 from chaos.experiments.swarm import (
     ROUND_S,
+    SPARE,
     WORKLOADS,
     Round,
     draw,
 )
-from chaos.model.faults import ClockOff, Cut, Disturbed, Killed, Paused, Scheduled
+from chaos.model.faults import (
+    ClockOff,
+    Cut,
+    DiskFull,
+    Disturbed,
+    Idle,
+    Killed,
+    Moment,
+    OldDisk,
+    Paused,
+    Scheduled,
+)
 from chaos.model.links import CutKind, Link, cut
 from chaos.model.modes import Conflicts
 from chaos.trial.plan import NODES
+from chaos.workloads.many import Lists
+from chaos.workloads.once import Once
 from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 
@@ -39,7 +54,7 @@ def down(each: Scheduled) -> tuple[str, ...]:
     match each.fault:
         case Killed(nodes=nodes):
             return nodes
-        case Paused(node=node) | ClockOff(node=node):
+        case Paused(node=node) | ClockOff(node=node) | OldDisk(node=node):
             return (node,)
     return ()
 
@@ -63,20 +78,24 @@ def test_all_faults_are_over_when_the_round_is(seed: int, duration_s: float) -> 
 
 
 @given(seeds, durations_s)
-def test_no_more_than_two_nodes_are_down_at_once(seed: int, duration_s: float) -> None:
+def test_at_most_two_members_are_down_at_once_or_else_all(seed: int, duration_s: float) -> None:
     for drawn in draw(seed, duration_s, CLIENTS):
-        downs = [each for each in drawn.faults if down(each)]
-        assert all(len(set(down(each))) == len(down(each)) <= 2 for each in downs)
+        downs = [each for each in drawn.faults if down(each) not in ((), (SPARE,))]
+        assert all(len({*down(h)}) == len(down(h)) <= 2 or down(h) == NODES for h in downs)
         assert all(before.until_s < after.at_s for before, after in pairwise(downs))
 
 
 @given(seeds, durations_s)
 def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -> None:
     for drawn in draw(seed, duration_s, CLIENTS):
-        wipes = [h.fault for h in drawn.faults if isinstance(h.fault, Killed) and h.fault.wiped]
+        wipes = [
+            h
+            for h in drawn.faults
+            if isinstance(h.fault, OldDisk) or getattr(h.fault, "wiped", False)
+        ]
         assert len(wipes) <= 1
         if wipes:
-            assert wipes[0].nodes[1:] == ()
+            assert len(down(wipes[0])) == 1
             assert all(flow.mode.w >= 2 for flow in drawn.load)
             assert not drawn.clocks  # whose witnesses are written with W = 1
 
@@ -100,7 +119,7 @@ def test_every_round_keeps_siblings_somewhere_and_asks_each_thing_once(seed: int
         whats = [(flow.workload, flow.mode) for flow in drawn.load]
         assert len(set(whats)) == len(whats)
         assert all(flow.rate_hz > 0 for flow in drawn.load)
-        assert sum(flow.rate_hz for flow in drawn.load) < 150
+        assert sum(flow.rate_hz for flow in drawn.load) < 160
 
 
 @given(seeds)
@@ -113,7 +132,21 @@ def test_in_time_everything_is_drawn() -> None:
     rounds = rounds_of(range(100))
     faults = faults_of(rounds)
     kinds = Counter(type(each.fault) for each in faults)
-    assert set(kinds) == {Cut, Disturbed, Killed, Paused, ClockOff}
+    assert set(kinds) | {DiskFull} == {
+        Cut,
+        Disturbed,
+        Killed,
+        Paused,
+        ClockOff,
+        OldDisk,
+        Idle,
+        DiskFull,
+    }
+    assert (DiskFull in kinds) == (sys.platform == "linux")
+    assert {each.fault.moment for each in faults if isinstance(each.fault, Killed)} == set(Moment)
+    assert {type(each.fault) for each in faults if down(each) == (SPARE,)} == {Killed, Paused}
+    assert any(drawn.change and drawn.change.leave for drawn in rounds)
+    assert {flow.mode.n for drawn in rounds for flow in drawn.load} == {1, 2, 3}
     assert {each.fault.kind for each in faults if isinstance(each.fault, Cut)} == set(CutKind)
     disturbances = {each.fault.kind for each in faults if isinstance(each.fault, Disturbed)}
     assert disturbances == {"latency", "bandwidth", "torn", "reset"}
@@ -121,7 +154,7 @@ def test_in_time_everything_is_drawn() -> None:
     assert any(isinstance(each.fault, Killed) and len(each.fault.nodes) == 2 for each in faults)
     assert {flow.workload for drawn in rounds for flow in drawn.load} == {
         each.workload for each in WORKLOADS.values()
-    }
+    } | {Once, Lists}
 
 
 @given(seeds, st.sampled_from(CutKind))

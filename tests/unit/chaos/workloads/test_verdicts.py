@@ -17,6 +17,8 @@ from chaos.model.recording import Action, Outcome, Trial, TrialHead
 from chaos.workloads.blind import Blind
 from chaos.workloads.bulk import Bulk
 from chaos.workloads.claims import Claims
+from chaos.workloads.many import Batches, Lists
+from chaos.workloads.once import Once
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD, Workload
 from tests.unit.chaos.little_store import LittleStore, little_store
@@ -143,3 +145,44 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
     bulk = Bulk(MODE, keys=30, each=4)
     await trial.run(bulk, steps=10)
     assert lost_writes.RULE in trial.broken(bulk)
+
+
+# -- metadata, lists, keys that are written once -------------------------------------------------
+
+
+@pytest.mark.parametrize("header", ["content-type", "x-riak-meta-by"])
+async def test_a_store_that_changes_a_header_of_a_value_is_convicted(trial, header):
+    trial.store.changed_headers = {header: "other/other"}
+    once = Once(MODE, keys=2)
+    await trial.run(once, steps=3)
+    assert trial.broken(once) == {integrity.RULE}
+
+
+async def test_each_key_is_written_once_and_then_read(trial):
+    once = Once(MODE, keys=9, preloaded=2)
+    await trial.run(once, steps=6)
+    written = [op.key for op in trial.history.operations() if op.is_write]
+    assert sorted(written) == sorted(once.acknowledged) == sorted(once.keys)
+    assert len(trial.history.operations()) == 9 + 5
+    assert trial.broken(once) == set()
+
+
+async def test_lists_are_recorded_as_keys_come_and_go(trial):
+    lists = Lists(MODE, keys=2)
+    await trial.run(lists, steps=40)
+    assert {len(one.keys) for one in trial.history.lists} >= {1, 2}
+    assert trial.broken(lists) == set()
+
+
+async def test_a_batch_is_one_request_of_each_kind_and_each_key_has_its_own_outcome(trial):
+    async def answer(request):
+        count = len((await request.json())["keys"])
+        done = {"status": 404 if request.path.endswith("/get") else 204}
+        refused = {"status": 503, "error": "no quorum", "definite": False}
+        return web.json_response({"failed": 1, "results": [refused, *[done] * (count - 1)]})
+
+    trial.store.instead = answer
+    await trial.run(Batches(MODE, keys=9), steps=1)
+    assert Counter(one.path[-3:] for one in trial.store.requests)["put"] == 2
+    writes = Counter(op.outcome for op in trial.history.operations() if op.is_write)
+    assert writes == {Outcome.INFO: 2, Outcome.OK: 6}

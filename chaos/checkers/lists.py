@@ -1,0 +1,57 @@
+"""A list of keys is judged as a read of every key, with strict quorums and R + W > N.
+
+It must have a key if an acknowledged write of it may not have been deleted. It must not have one
+whose values were all certainly replaced or deleted. Lists after a disk was lost are left out.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.objects import ObjectHistory, histories
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Conflicts
+from chaos.model.recording import Action, KeyList, Operation, Trial
+
+RULE: Final = "a list has every key that exists, once, and no other"
+
+
+def check(trial: Trial) -> RuleOutcome:
+    """Compare each list with the writes and deletes around it."""
+    lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
+    judged = [one for one in trial.lists if all(one.returned_s < at_s for at_s in lost_s)]
+    objects = histories(trial, Conflicts.SIBLINGS)
+    return ruled(
+        RULE,
+        trial,
+        is_safety=True,
+        kept=f"no wrong key in {counted(len(judged), 'list')}",
+        broken=f"wrong in {counted(len(judged), 'list')}",
+        breaches=[breach for one in judged for breach in _breaches(one, objects)],
+    )
+
+
+def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breach]:
+    def breach(key: str, said: str, write: Operation | None = None) -> Breach:
+        which = f"the list that {keys.node} was asked for at {keys.invoked_s:.3f} s"
+        why = f", although {told(write)} had been acknowledged" if write else ""
+        evidence = (write.index,) if write else ()
+        return Breach(f"{which} {said}{why}", evidence, (keys.bucket, key), keys.node)
+
+    times = Counter(keys.keys)
+    for one in (one for one in objects if one.place[0] == keys.bucket):
+        key, order = one.place[1], one.causality
+        acked = [write for write in one.acked if write.returned_s < keys.invoked_s]
+        begun = [write for write in one.writes if write.invoked_s <= keys.returned_s]
+        if not (count := times.pop(key, 0)):
+            deleted = order.possibly_below(w.index for w in begun if w.action is Action.DELETE)
+            if alive := [w for w in acked if w.action is Action.PUT and w.index not in deleted]:
+                yield breach(key, f"lacks {key}", alive[-1])
+        elif count > 1:
+            yield breach(key, f"has {key} {count} times")
+        else:
+            gone = order.certainly_below(write.index for write in acked)
+            if gone.issuperset(w.index for w in begun if w.action is Action.PUT):
+                yield breach(key, f"has {key}", acked[-1] if acked else None)
+    yield from (breach(key, f"has {key}, which nobody wrote") for key in times)

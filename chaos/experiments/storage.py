@@ -1,0 +1,101 @@
+"""E34 and E35: crashes at the worst moments, and disks that fail."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from chaos.checkers.support.messages import Breach, ruled
+from chaos.experiments.experiment import Experiment
+from chaos.experiments.moves import by_phase
+from chaos.model.faults import DiskFull, Killed, Moment, OldDisk, Scheduled
+from chaos.model.findings import RuleOutcome
+from chaos.model.modes import Mode
+from chaos.model.recording import Trial
+from chaos.trial.breaking import OLD_DISKS_REFUSED
+from chaos.trial.plan import NODES, TrialPlan, in_each
+from chaos.workloads.once import Once
+from chaos.workloads.registers import Registers
+
+STRICT: Final = Mode(r=2, w=2, sloppy=False)
+SINGLE: Final = Mode(r=1, w=1, sloppy=False, n=1)
+
+
+class TimedKills(Experiment):
+    """All nodes are killed at the worst moments."""
+
+    id = "E34"
+    name = "timed-kills"
+    title = "All nodes are killed at the worst moments"
+    hypothesis = "A node recovers all that it has acknowledged, at whatever moment it is killed."
+    faults = (
+        "The load pauses, and each node is killed while it writes its store's file. After the"
+        " restart, all are killed right after a write is acknowledged."
+    )
+    must_hold = "No acknowledged write is lost, also with N=1, where no replica can repair a loss."
+    predicted = "Requests fail only while nodes are down."
+    expect = (by_phase,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        plan = TrialPlan(
+            name="kills",
+            title="two kills of all nodes",
+            nodes=NODES[:3],
+            load=(
+                *in_each([SINGLE], Once, 40, keys=240, filler_bytes=100_000),
+                *in_each([STRICT], Registers, 10, keys=10),
+            ),
+            faults=(
+                Scheduled(fault=Killed(nodes=NODES[:3], moment=Moment.CHECKPOINT), lasts_s=0),
+                Scheduled(
+                    fault=Killed(nodes=NODES[:3], moment=Moment.ACKNOWLEDGEMENT), at_s=5, lasts_s=0
+                ),
+            ),
+        )
+        return (plan,)
+
+
+def old_disk_refused(trial: Trial) -> RuleOutcome:
+    """Whether the node exited on its old disk."""
+    has_run = trial.head.figures.get(OLD_DISKS_REFUSED) == 0
+    return ruled(
+        "a node does not run on an old disk",
+        trial,
+        kept="no node went on running on one",
+        breaches=[Breach("the node went on running on its old disk")] * has_run,
+    )
+
+
+class BadDisks(Experiment):
+    """Two disks are full, and an old one returns."""
+
+    id = "E35"
+    name = "bad-disks"
+    title = "Two disks are full, and an old one returns"
+    hypothesis = (
+        "A replica that cannot store a write does not count towards W. A node notices when it is"
+        " started on an old snapshot of its disk."
+    )
+    faults = (
+        "The disks of n1 and n2 are full while clients write in bursts. Later n3 is started on a"
+        " snapshot that is four seconds old, and then on an empty disk."
+    )
+    must_hold = "An acknowledged write is on W nodes and is not lost. n3 exits on its old disk."
+    predicted = "Strict writes fail where both full disks are primaries of the key."
+    safety = (old_disk_refused,)
+    expect = (by_phase,)
+
+    def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        plan = TrialPlan(
+            name="disks",
+            title="full disks, then an old one",
+            nodes=NODES[:4],
+            load=(
+                *in_each([STRICT], Once, 4, keys=240, burst=12, filler_bytes=2000),
+                *in_each([Mode(r=2, w=2, sloppy=True)], Registers, 20, keys=20),
+            ),
+            faults=(
+                Scheduled(fault=DiskFull(nodes=("n1", "n2")), lasts_s=4),
+                Scheduled(fault=OldDisk(node="n3"), at_s=4, lasts_s=4),
+            ),
+            calm_s=1,
+        )
+        return (plan,)

@@ -1,0 +1,40 @@
+"""Lists and bulk requests, of keys that are written, deleted and written again."""
+
+import asyncio
+from random import Random
+from typing import Final
+
+from chaos.access.clients import LabClient
+from chaos.model.modes import Mode
+from chaos.workloads.deletes import Deletes
+
+LISTED: Final = Mode(r=2, w=2, sloppy=False)
+"""The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
+
+_LIST_FRACTION: Final = 0.2
+_BATCH_KEYS: Final = 5
+
+
+class Lists(Deletes):
+    """One step in five lists the bucket; the others change it."""
+
+    def __init__(self, mode: Mode, *, keys: int, name: str = "lists") -> None:
+        super().__init__(mode, keys=keys, name=name)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        if rng.random() < _LIST_FRACTION:
+            await client.list_keys(self.mode, self.bucket, client.draw_node(rng))
+        else:
+            await super().step(client, rng, intended_s)
+
+
+class Batches(Deletes):
+    """A step reads several keys in one request, then writes some and deletes some, in one each."""
+
+    def __init__(self, mode: Mode, *, keys: int, name: str = "batches") -> None:
+        super().__init__(mode, keys=keys, name=name)
+
+    async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        client = client.in_bulk(self.mode, self.bucket, client.draw_node(rng))
+        keys = rng.sample(self.keys, _BATCH_KEYS)
+        await asyncio.gather(*(self._change(client, key, rng, intended_s) for key in keys))
