@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -20,6 +21,7 @@ from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, Reques
 from dynamo.node.coverage import dumping, scans
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix, place_of
+from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.process import ProcessDied
@@ -100,6 +102,15 @@ def dump_of(fill, options=THREE):
     return in_world(0, options, scenario)
 
 
+async def unsteady(world, rng):
+    """Now and then, kill a node other than n1, or start one again."""
+    name = rng.choice(world.names[1:])
+    if world.machines[name].node is None:
+        await world.start(name)
+    elif rng.random() < 0.1:
+        world.crash(name)
+
+
 async def values(world, key=KEY):
     return seen_in(await get(world, "n1", key, R3)).values
 
@@ -108,7 +119,7 @@ async def collected(world, key=KEY):
     await until(lambda: not holders(world, key), within_s=200, every_s=1)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(sized(1, thorough=40)))
 def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
     acknowledged = {key_of(f"k{number}"): set() for number in range(30)}
 
@@ -118,14 +129,13 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
 
         async def write():
             key, text = rng.choice(list(acknowledged)), f"v{next(numbers)}"
-            try:
+            with suppress(RequestError, ProcessDied):
                 await put(world, rng.choice(world.names[:5]), key, text, W2)
                 acknowledged[key].add(text)
-            except (RequestError, ProcessDied):
-                pass
 
         async def between():
             await asyncio.gather(write(), write(), asyncio.sleep(rng.uniform(0, 0.05)))
+            await unsteady(world, rng)
 
         world.crash(down := rng.choice(world.names[1:]))
         for _ in range(90):
@@ -135,7 +145,7 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
         await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
         before = {key: set(texts) for key, texts in acknowledged.items()}
         epoch, dump = world.node("n1").ring.epoch, await dumped(world, between=between)
-        await world.all_well()
+        await world.calm()
         assert world.node("n1").ring.epoch > epoch
         return before, dump
 
@@ -150,6 +160,29 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
     states = states_in(dump)
     assert all(texts <= seen_in(states[key]).values for key, texts in before.items() if texts)
     in_world(seed, OTHER, target)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(20))
+def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
+    keys = [key_of(f"k{number}") for number in range(60)]
+
+    async def target(world):
+        await world.start_all()
+        await world.start(world.add_machine())
+        await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
+        rng, pages = world.rng("test"), list(dump[1])
+        while pages:
+            with suppress(RequestError):
+                await restored(world, (dump[0], pages[:1]))
+                del pages[0]
+            await unsteady(world, rng)
+            await asyncio.sleep(rng.uniform(0, 0.05))
+        await world.calm()
+        assert {key: await get(world, "n2", key, R2) for key in keys} == states_in(dump)
+
+    dump = dump_of(lambda world: asyncio.gather(*(put(world, "n1", k, "v", W2) for k in keys)))
+    in_world(seed, replace(OTHER, settings=replace(OTHER.settings, anti_entropy=False)), target)
 
 
 def test_a_write_that_only_stand_ins_hold_is_waited_for():

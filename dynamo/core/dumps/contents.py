@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
-from dynamo.core.ids import Bucket, NodeId, encode_bucket, type_prefix
+from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.errors import BadRequest
 
 _T = TypeVar("_T")
@@ -37,9 +37,9 @@ class Selection(Struct, frozen=True):
         Raises:
             BadRequest: a name is too long, or is given without the one before it.
         """
-        if not (self.bucket or self.prefix):
-            return type_prefix(self.bucket_type[:255]) if self.bucket_type else b""
-        return encode_bucket(Bucket(self.bucket_type, self.bucket)) + self.prefix
+        if self.bucket or self.prefix or len(self.bucket_type) > BUCKET_TYPE_BYTES_MAX:
+            return encode_bucket(Bucket(self.bucket_type, self.bucket)) + self.prefix
+        return type_prefix(self.bucket_type) if self.bucket_type else b""
 
     def includes(self, bucket: Bucket) -> bool:
         """Whether the properties of a bucket, or of a type, apply to wanted keys."""

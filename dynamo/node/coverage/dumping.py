@@ -21,7 +21,7 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.dumps.buckets import selected
 from dynamo.core.dumps.contents import Cursor, Page, PageWanted
 from dynamo.core.expiry import is_dead
-from dynamo.core.ids import NodeId, prefixes_of, type_prefix
+from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import many, subject
@@ -60,7 +60,7 @@ class Dumping:
     async def behind(self) -> list[NodeId]:
         """Wait for the hints that there are now. Returns the nodes that are behind."""
         until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
-        silent = {node for node in self._view.ring.nodes if reports.get(node) is None}
+        silent = {node for node in self._keepers() if reports.get(node) is None}
         awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
         while awaited and self._clock_s() < until_s:
             await asyncio.sleep(HINTS_POLL_S)
@@ -94,6 +94,14 @@ class Dumping:
                 break
         return page
 
+    def _keepers(self) -> frozenset[NodeId]:
+        """The nodes that may have one of the W copies. One that is leaving may still have hints."""
+        view = self._view
+        seats = view.placement.members.items()
+        return view.placement.nodes.union(
+            node for node, seat in seats if seat.weight and not view.is_removed(node)
+        )
+
     def _copies_min(self, wanted: PageWanted) -> int:
         """The lowest W among the wanted buckets."""
         if self._view.overrides.is_changing:  # writes were counted by another n_val
@@ -109,19 +117,19 @@ class Dumping:
         until = min(ends, key=order, default=None)
         taken = {node: listing.taken(until) for node, listing in listings.items()}
         holders = [node for node, (live, dead) in taken.items() if live or dead]
-        types = {type_prefix(name[:255]) for name in wanted.bucket_types}
+        types = set(wanted.bucket_types)
         listed = {key for live, _ in taken.values() for key in live}
         keys = sorted(
-            (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1] in types),
+            (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
             key=order,
         )
         found = await self._gathering.read(keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch)
         if len(found) < len(keys):
             until = found[-1].key
-        unheard = {*wanted.behind, *(node for node in ring.nodes if node not in listings)}
+        unheard = {*wanted.behind, *self._keepers().difference(listings)}
         # A record may be damaged on one node, and that of another key on another.
-        gaps = (one.clocks for one in found if len(one.clocks) < len(holders))
-        worst = max((unheard | (set(holders) - set(one)) for one in gaps), key=len, default=unheard)
+        gaps = ({*holders} - {*one.clocks} for one in found if len(one.clocks) < len(holders))
+        worst = max((unheard | gap for gap in gaps), key=len, default=unheard)
         may_lack = len(worst) >= needed
         if may_lack and not wanted.best_effort:
             raise _too_few(worst, needed)
@@ -177,6 +185,6 @@ def _is_valid(page: KeysPage) -> bool:
 
 def _too_few(nodes: Set[NodeId], needed: int) -> NotReady:
     return NotReady(
-        f"{subject(nodes, 'is', 'are')} down, damaged or behind, and a write can be on only"
+        f"{subject(nodes, 'is', 'are')} down, damaged or behind, and a write needs only"
         f" {many(needed, 'node')}, so acknowledged writes could be missing (see `dynamo status`)"
     )
