@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from dynamo.bench.options import NODES_VARIABLE, blames_variable
+from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 
@@ -208,6 +209,7 @@ def up(
     epilog=_examples(
         "dynamo config > node.toml; dynamo serve --config node.toml",
         "dynamo serve --config /etc/dynamo/n1.toml",
+        'dynamo serve --config node.toml --processes "$(nproc)"',
     )
 )
 @click.option(
@@ -222,16 +224,34 @@ def up(
     is_flag=True,
     help="Also stop when standard input ends, so that the node ends with its parent process.",
 )
-def serve(config: Path, stop_on_eof: bool) -> None:
-    """Run one node in the foreground, until SIGTERM or Ctrl-C.
+@click.option(
+    "--processes",
+    type=click.IntRange(1, PROCESSES_MAX),
+    help="Run so many nodes, best one for each core, and restart those that exit. The first is the"
+    " node of the settings; the others are named ID-2, ID-3, ... and take the next ports.",
+)
+@click.option("--process", type=click.IntRange(1), hidden=True)  # a supervisor's child
+def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int | None) -> None:
+    """Run one node in the foreground, or one for each core, until SIGTERM or Ctrl-C.
 
-    It prints one line on standard output when it is ready to serve. The log goes to standard error.
+    Each prints one line on standard output when it is ready to serve. The log goes to standard
+    error.
     """
+    if process is not None and process > (processes or 0):
+        raise click.UsageError("the option is called --processes")
+    if processes is not None and process is None:
+        from dynamo.local.supervisor import supervise
+
+        supervise(config, processes, stop_on_eof=stop_on_eof)
+        return
     gc.disable()  # imports leave no garbage, and looking for it slows them down
     from dynamo.serve import serve as run_node
+    from dynamo.serve import serve_supervised
 
     gc.freeze()
     gc.enable()
+    if process and processes:
+        raise SystemExit(serve_supervised(config, process, processes))
     run_node(config, stop_on_eof=stop_on_eof)
 
 

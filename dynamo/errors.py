@@ -62,6 +62,10 @@ class StartupError(DynamoError):
     definite = True
 
 
+class NodeRemoved(StartupError):
+    """The node has left its cluster or was removed, so no restart helps."""
+
+
 class CodecError(DynamoError):
     """Bytes cannot be decoded."""
 

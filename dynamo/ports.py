@@ -106,3 +106,15 @@ def redis_port(config: NodeConfig) -> Port:
 def rpc_port(config: NodeConfig) -> Port:
     """A node's port for other nodes."""
     return Port(config.rpc_address, "peers", "[node] rpc_host", "[node] rpc_port")
+
+
+def require_free_ports(config: NodeConfig) -> None:
+    """Check that a node can listen on all its ports.
+
+    Raises:
+        StartupError: it cannot.
+    """
+    http_port(config).require_free()
+    rpc_port(config).require_free()
+    if config.redis_port:
+        redis_port(config).require_free()

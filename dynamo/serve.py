@@ -5,36 +5,36 @@ with other implementations.
 """
 
 import asyncio
-import ctypes
-import faulthandler
 import gc
 import logging
 import os
 import random
 import secrets
 import signal
-import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from dynamo import advice, limits, variables
 from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.http.server.server import HttpServer
+from dynamo.local.processes import REMOVED_STATUS, Process, configs_of, require_all_run
 from dynamo.logs import log_to_stderr
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
 from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
-from dynamo.ports import http_port, redis_port, rpc_port
+from dynamo.ports import require_free_ports, rpc_port
 from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
+from dynamo.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
 from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
@@ -44,19 +44,12 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.certificates import Certificates, certificates_of
 
 log = logging.getLogger(__name__)
 
 JOIN_WARNING_S = 10.0
 """Seconds between warnings of a node that cannot join yet."""
-
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
-
-IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-"""Other servers reload settings or reopen logs on these. By default they would kill the node."""
-
-_PR_SET_PDEATHSIG = 1  # sys/prctl.h
 
 GARBAGE_OBJECTS_MIN = 50_000
 """The number of new objects that starts a garbage collection. Almost nothing here creates reference
@@ -64,27 +57,39 @@ cycles. With Python's default of 700, collections took a fifth of a PUT's CPU ti
 in a node with thousands of connections."""
 
 
-def serve(path: Path, *, stop_on_eof: bool) -> None:
+def serve(path: Path, *, stop_on_eof: bool, process: Process | None = None) -> bool:
     """Run a node in the foreground. Returns after one of `STOP_SIGNALS`, when it has shut down.
 
     Args:
         path: the settings file.
         stop_on_eof: also stop when standard input ends, so that the node does not outlive its
             parent process.
+        process: which one this is, if a supervisor has started it (`local/supervisor.py`).
+
+    Returns:
+        Whether it has stopped because the node has left its cluster.
 
     Raises:
         ConfigError: a setting is wrong.
+        NodeRemoved: the node is no member any more.
         StartupError: the node cannot start.
     """
     open_missing()
     settings = load(path, os.environ)
+    if process is not None:
+        signal_when_parent_dies(signal.SIGKILL)
+        node = configs_of(settings.node, process.among)[process.number - 1]
+        settings = replace(settings, node=node)
+    elif stop_on_eof:
+        # A process paused by SIGSTOP does not notice that its input has ended.
+        signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_enough(settings.node)
-    http_port(settings.node).require_free()
-    rpc_port(settings.node).require_free()
-    if settings.node.redis_port:
-        redis_port(settings.node).require_free()
-    certificates = _certificates(settings)
+    if process is None:
+        require_all_run(settings.node, 1)
+    require_free_ports(settings.node)
+    wall_ms = _wall_clock(settings.node.clock_offset_s)
+    certificates = certificates_of(settings.node, settings.cluster.name, wall_ms)
     directory = DataDirectory(
         settings.node.data_dir,
         cluster=settings.cluster.name,
@@ -94,7 +99,7 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
     with closing(directory):
         drain_log = write_in_background()
         log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
-        _handle_signals()
+        handle_signals()
         gc.freeze()  # all objects up to here live as long as the process
         gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
         _warn_of_settings(settings)
@@ -105,33 +110,16 @@ def serve(path: Path, *, stop_on_eof: bool) -> None:
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
             directory.migrate(map_bytes_max=settings.node.map_bytes_max)
-            runner.run(_run(settings, directory, certificates, stop_on_eof=stop_on_eof))
+            return runner.run(_run(settings, directory, certificates, stop_on_eof=stop_on_eof))
 
 
-def _certificates(settings: Settings) -> Certificates | None:
-    config = settings.node
-    return (
-        Certificates(config, settings.cluster.name, _wall_clock(config.clock_offset_s))
-        if config.certs_dir or config.http_cert
-        else None
-    )
-
-
-def _handle_signals() -> None:
-    """Answer all usual signals. `_run` takes over those that stop, once there is a node to stop."""
-
-    def ignore(number: int, _: object) -> None:
-        log.warning(
-            "signal ignored: restart the node to apply new settings; SIGTERM stops it",
-            extra={"signal": signal.Signals(number).name},
-        )
-
-    faulthandler.enable()
-    for number in STOP_SIGNALS:  # process 1 of a container gets no signal without a handler
-        signal.signal(number, lambda *_: sys.exit(0))
-    for number in IGNORED_SIGNALS:
-        signal.signal(number, ignore)
-        signal.siginterrupt(number, False)
+def serve_supervised(path: Path, number: int, processes: int) -> int:
+    """`serve` as one of the processes of a supervisor. Returns the exit status."""
+    try:
+        has_left = serve(path, stop_on_eof=True, process=Process(number, processes))
+    except NodeRemoved:
+        has_left = True
+    return REMOVED_STATUS if has_left else 0
 
 
 def _warn_of_settings(settings: Settings) -> None:
@@ -181,7 +169,7 @@ async def _run(
     certificates: Certificates | None,
     *,
     stop_on_eof: bool,
-) -> None:
+) -> bool:
     main = asyncio.current_task()
     assert main is not None
 
@@ -197,7 +185,6 @@ async def _run(
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stop)
     if stop_on_eof:
-        _wake_when_parent_dies()
         call_at_end_of_input(orphaned)
     try:
         async with _serving(settings, directory, certificates) as node:
@@ -211,17 +198,8 @@ async def _run(
             say(f"node {config.node_id} holds nothing any more and has left the cluster")
     except asyncio.CancelledError:
         log.info("stopped")
-
-
-def _wake_when_parent_dies() -> None:
-    """Ask the system to send SIGCONT to this process when its parent dies.
-
-    A process paused by SIGSTOP does not notice that its input has ended, and would stay for ever.
-    Only Linux offers this; on other systems, such a node must be killed by hand.
-    """
-    if sys.platform == "linux":
-        with suppress(OSError, AttributeError):  # not every C library has it
-            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGCONT)
+        return False
+    return True
 
 
 def _client_share() -> Share:
@@ -248,6 +226,7 @@ async def _serving(
         put_away.callback(planning.shutdown, wait=False, cancel_futures=True)
         node = await _node(settings, directory, wire, Planner(planning))
         put_away.push_async_callback(node.stop)
+        put_away.enter_context(_removal_told_apart(node))
         try:
             await node.start()
         except OSError as error:
@@ -274,6 +253,16 @@ async def _serving(
         _warn_of_size(node)
         reserve.keep(directory.engine_path)
         yield node
+
+
+@contextmanager
+def _removal_told_apart(node: Node) -> Iterator[None]:
+    try:
+        yield
+    except StartupError as error:
+        if node.view.is_removed(node.view.me):
+            raise NodeRemoved(str(error)) from error
+        raise
 
 
 async def _end(task: asyncio.Task[None]) -> None:

@@ -32,7 +32,13 @@ from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
-from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, LOCK_FILE, held_for_reading
+from dynamo.storage.disk.directory import (
+    ENGINE,
+    FORMAT_FILE,
+    LOCK_FILE,
+    further_processes,
+    held_for_reading,
+)
 from dynamo.storage.disk.files import flush, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached, encoded
 from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, doubt_of, require_whole
@@ -92,7 +98,8 @@ def _empty(directory: Path) -> None:
 
 def _nodes_in(source: Path) -> list[Path]:
     """The data directories that have data, relative to `source`."""
-    nodes = [Path(home, DATA) for home in _homes_in(source)] or [Path()]
+    further = [path.relative_to(source) for path in further_processes(source).values()]
+    nodes = [Path(home, DATA) for home in _homes_in(source)] or [Path(), *further]
     return [node for node in nodes if (source / node / FORMAT_FILE).exists()]
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from dynamo.core.ids import is_node_id
+from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_id
 from dynamo.errors import ConfigError
 from dynamo.tls.authority import CA_KEY_FILE, Authority, host_name
 from dynamo.tls.names import CA_FILE
@@ -25,9 +25,15 @@ Examples:
   dynamo cert create certs                  # renew all"""
 )
 @click.option("--cluster", help="The [cluster] name in the settings; needed the first time.")
+@click.option(
+    "--processes",
+    type=click.IntRange(1, PROCESSES_MAX),
+    default=1,
+    help="Also for the further processes of `dynamo serve --processes`, in the node's folder.",
+)
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
 @click.argument("nodes", nargs=-1, metavar="[NODE[=HOST,...]]...")
-def create(cluster: str | None, directory: Path, nodes: Sequence[str]) -> None:
+def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence[str]) -> None:
     """Make or renew the certificates of nodes, and the cluster's authority if there is none.
 
     Each node gets a folder in DIRECTORY: copy it to that node, and set certs_dir to it. A running
@@ -35,13 +41,15 @@ def create(cluster: str | None, directory: Path, nodes: Sequence[str]) -> None:
     node, including that of a load balancer. A node without HOSTs keeps those that it has.
     """
     wanted = dict(map(_node, nodes))
+    if long := [node for node in wanted if not is_node_id(process_id(node, processes))]:
+        raise click.BadParameter(f"{long[0]!r} is too long for --processes", param_hint="NODE")
     if not (wanted or (directory / CA_FILE).exists()):
         raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
     try:
         authority = Authority(directory, cluster, datetime.now(UTC))
         for node, hosts in (wanted or {node: [] for node in authority.nodes()}).items():
             named = hosts or authority.hosts_of(node)
-            until = authority.issue(node, named)
+            until = authority.issue(node, named, processes)
             click.echo(
                 f"{directory / node}: for {', '.join([*named, 'localhost'])}, until {until:%F}"
             )

@@ -9,7 +9,7 @@ from rich.console import Console
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StorageError
 from dynamo.local.cluster_directory import DATA, MARKER
-from dynamo.storage.disk.directory import FORMAT_FILE, held
+from dynamo.storage.disk.directory import FORMAT_FILE, further_processes, held
 from dynamo.storage.disk.lineage import LineageFile, detached
 
 
@@ -30,6 +30,7 @@ def detach(data_dir: Path, console: Console) -> None:
         data_dir = data_dir.parent.parent
     is_cluster = (data_dir / MARKER).exists()
     nodes = sorted(data_dir.glob(f"n*/{DATA}")) if is_cluster else [data_dir]
+    nodes += further_processes(data_dir).values()
     nodes = [node for node in nodes if (node / FORMAT_FILE).exists()]
     if not nodes:
         raise StorageError(f"{data_dir} has no data of a node")

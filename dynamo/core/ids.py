@@ -25,6 +25,9 @@ BUCKET_TYPE_BYTES_MAX = 64
 BUCKET_BYTES_MAX = 400
 KEY_BYTES_MAX = 8192
 
+PROCESSES_MAX = 256
+"""Of one `dynamo serve`."""
+
 DEFAULT_BUCKET_TYPE = b"default"
 
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
@@ -33,6 +36,11 @@ _NODE_ID = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 def is_node_id(text: str) -> bool:
     """Whether `text` may name a node."""
     return _NODE_ID.fullmatch(text) is not None
+
+
+def process_id(node: str, number: int) -> NodeId:
+    """The name of a process of `dynamo serve --processes`. The first has that of the settings."""
+    return NodeId(node if number == 1 else f"{node}-{number}")
 
 
 class Address(NamedTuple):

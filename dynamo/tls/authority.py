@@ -4,6 +4,7 @@ certs/
   ca.key      the authority's key; it stays off the nodes
   ca.pem      its certificate, for clients
   n1/         the `certs_dir` of n1: ca.pem and node.pem
+    2/        the same for n1-2, the second process of `dynamo serve --processes`
 """
 
 import ipaddress
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from dynamo.core.ids import process_id
 from dynamo.errors import ConfigError
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
@@ -84,11 +86,21 @@ class Authority:
         ]
         return [host for host in hosts if host not in _LOOPBACK]
 
-    def issue(self, node: str, hosts: Sequence[str]) -> datetime:
+    def issue(self, node: str, hosts: Sequence[str], processes: int = 1) -> datetime:
         """Write a new key and certificate for a node that clients reach at these hosts.
 
-        Returns when the certificate expires.
+        Its further processes get theirs too, also those beyond `processes` that have one already.
+        Returns when the certificates expire.
         """
+        home = self._directory / node
+        until = self._issue(node, hosts, home)
+        number = 2
+        while number <= processes or (home / str(number)).is_dir():
+            self._issue(process_id(node, number), hosts, home / str(number))
+            number += 1
+        return until
+
+    def _issue(self, node: str, hosts: Sequence[str], home: Path) -> datetime:
         key = _new_key()
         names = [*map(host_name, dict.fromkeys([*hosts, *_LOOPBACK]))]
         uri = x509.UniformResourceIdentifier(node_uri(self.cluster, node))
@@ -99,7 +111,6 @@ class Authority:
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .sign(self._key, hashes.SHA256())
         )
-        home = self._directory / node
         home.mkdir(mode=0o700, exist_ok=True)
         _write(home / CA_FILE, self._certificate.public_bytes(_PEM), mode=0o644)
         _write(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM), mode=0o600)

@@ -143,6 +143,17 @@ class Certificates:
         return Contexts(for_clients, for_peers, to_peers, expires_at_s)
 
 
+def certificates_of(
+    config: NodeConfig, cluster: str, wall_ms: Callable[[], int]
+) -> Certificates | None:
+    """The certificates of a node; None if its settings name none.
+
+    Raises:
+        ConfigError: they are not usable.
+    """
+    return Certificates(config, cluster, wall_ms) if config.certs_dir or config.http_cert else None
+
+
 def _of_peers(side: ssl._SSLMethod, directory: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(side)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -188,4 +199,6 @@ def _unusable(setting: str, path: Path, error: OSError) -> ConfigError:
         remedy = "it needs an unencrypted key and its certificates, in one PEM file"
     else:
         remedy = f"it needs {CA_FILE} and {NODE_FILE}; {_RENEW}"
+        if path.name.isdecimal():
+            remedy += ", with --processes one for each process"
     return ConfigError(f"[node] {setting}: {path} cannot be used ({why}); {remedy}")

@@ -82,7 +82,13 @@ class PreferenceList:
         if not machines:
             return next(iter(free), None)
         taken = [machines[node] for node in busy]
-        return min(free, key=lambda node: taken.count(machines[node]), default=None)
+        best, fewest = None, len(taken) + 1
+        for node in free:
+            if (count := taken.count(machines[node])) < fewest:
+                best, fewest = node, count
+            if not fewest:
+                break
+        return best
 
 
 class Route(Struct, frozen=True, gc=False):  # made for each request
@@ -216,8 +222,13 @@ class Ring:
     def _walk(self, placement: Placement, partition: int, listed: Replicas) -> list[NodeId]:
         """The listed nodes and all that stay, in the order in which a partition prefers them."""
         staying = self._staying
-        start = (partition * _SPREAD >> 7) % max(len(staying), 1)
-        walk = [*dict.fromkeys((*listed, *staying[start:], *staying[:start]))]
+        if placement.machines:
+            # Nodes of a machine have neighbouring ids: the next one would stand in for them all.
+            others = sorted(staying, key=lambda node: hash64(f"{partition} {node}"))
+        else:
+            start = (partition * _SPREAD >> 7) % max(len(staying), 1)
+            others = staying[start:] + staying[:start]
+        walk = [*dict.fromkeys((*listed, *others))]
         return [*listed, *spread(walk, placement.sites.__getitem__)]
 
 

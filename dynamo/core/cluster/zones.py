@@ -50,21 +50,15 @@ def spread(walk: Sequence[_Node], site_of: Callable[[_Node], Site]) -> list[_Nod
 
     The nodes of each round keep the order of the walk.
     """
-    machine_rounds = _rounds(map(site_of, walk))
-    zones = [site_of(node).zone for node in walk]
-    zone_rounds = _rounds(zip(machine_rounds, zones, strict=True))
-    order = sorted(zip(machine_rounds, zone_rounds, range(len(walk)), strict=True))
-    return [walk[place] for _, _, place in order]
-
-
-def _rounds(domains: Iterable[Hashable]) -> list[int]:
-    """For each domain in a series, how often it has come so far."""
-    met: dict[Hashable, int] = {}
-    rounds = []
-    for domain in domains:
-        met[domain] = met.get(domain, 0) + 1
-        rounds.append(met[domain])
-    return rounds
+    on_machine: dict[str, int] = {}
+    in_zone: dict[tuple[int, str], int] = {}
+    rounds: dict[_Node, tuple[int, int]] = {}
+    for node in walk:
+        zone, machine = site_of(node)
+        outer = on_machine[machine] = on_machine.get(machine, 0) + 1
+        inner = in_zone[outer, zone] = in_zone.get((outer, zone), 0) + 1
+        rounds[node] = outer, inner
+    return sorted(walk, key=rounds.__getitem__)
 
 
 class Rounds(NamedTuple):

@@ -6,6 +6,7 @@
       backup.json   only in a backup: of when it is
       lock          locked (flock) while a process uses the directory
       engine/       the storage engine's own files
+      processes/    with `dynamo serve --processes`: the data directories 2/, 3/, ... of the others
 
 A new directory gets its format file first. So a directory that has files but no format file belongs
 to another program, and is left alone. Actors are not stored, for the reason in `core/actors.py`.
@@ -46,6 +47,7 @@ FORMAT_FILE: Final = "format.json"
 _FORMAT_FILE_NEW: Final = f"{FORMAT_FILE}.new"
 LOCK_FILE: Final = "lock"
 ENGINE: Final = "engine"
+PROCESSES: Final = "processes"
 
 _SETTINGS: Final = {
     "cluster": "[cluster] name",
@@ -54,8 +56,8 @@ _SETTINGS: Final = {
 }
 
 # Files that may be in a directory without a format file: those of a first start that was cut off,
-# and that of a new ext file system which is mounted as the data directory.
-_HARMLESS: Final = frozenset({LOCK_FILE, _FORMAT_FILE_NEW, "lost+found"})
+# of processes that started first, and of a new ext file system which is mounted as the directory.
+_HARMLESS: Final = frozenset({LOCK_FILE, _FORMAT_FILE_NEW, PROCESSES, "lost+found"})
 
 
 class DataDirectory:
@@ -150,6 +152,15 @@ class DataDirectory:
     def close(self) -> None:
         """Let other processes open it."""
         os.close(self._lock)
+
+
+def further_processes(path: Path) -> dict[int, Path]:
+    """The data directories in that of a machine's first process, in the order of their numbers."""
+    try:
+        found = [file.parent for file in path.glob(f"{PROCESSES}/*/{FORMAT_FILE}")]
+    except OSError as error:
+        raise StartupError(_obstacle(path, error)) from error
+    return dict(sorted((int(one.name), one) for one in found if one.name.isdecimal()))
 
 
 @contextmanager

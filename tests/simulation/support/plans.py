@@ -101,6 +101,7 @@ class Plan:
 def draw(seed: int) -> Plan:
     """What a seed stands for."""
     plan, rng = _draw_members(seed), random.Random(f"{seed}/accidents")
+    plan = replace(plan, options=_with_machines(random.Random(f"{seed}/machines"), plan.options))
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()
@@ -116,6 +117,12 @@ def draw(seed: int) -> Plan:
     elif {"join", "abort"}.isdisjoint(plan.reshapes.kinds) and rng.random() < 0.3:
         accidents.append(STRANGER)
     return replace(plan, accidents=accidents)
+
+
+def _with_machines(rng: random.Random, options: Options) -> Options:
+    """In some worlds nodes say that they share machines, and in some planning takes time."""
+    shared = rng.randint(1, 4) if rng.random() < 0.2 else 0
+    return replace(options, shared=shared, planning_s=rng.choice([0.0, 0.0, 0.0, 0.0, 0.3]))
 
 
 def _draw_members(seed: int) -> Plan:

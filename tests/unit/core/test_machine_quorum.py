@@ -1,5 +1,7 @@
 """Where nodes share machines, stand-ins avoid them and `node_confirms` counts them."""
 
+from collections import Counter
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,6 +29,15 @@ def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
         assert len({node for node, _ in slots}) == len(slots) == min(len(up), 3)
         if len({*machines}) >= 3:
             assert len(used) == min(len({seats[node].machine for node in up}), 3)
+
+
+def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
+    seats = {f"{machine}{i}": Seat(machine=machine) for machine in "abc" for i in range(4)}
+    ring = Ring(256, founded(seats, 256, {b"type": 3}, born_ms=1))
+    up = {node for node in seats if node[0] != "c"}
+    slots = (slot for partition in range(256) for slot in ring.slots(partition, 3, up))
+    loads = Counter(node for node, stands_in_for in slots if stands_in_for)
+    assert max(loads.values()) < 1.5 * 256 / len(up)
 
 
 def writing(sets, slots=SLOTS, machines=2):

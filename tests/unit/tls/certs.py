@@ -9,9 +9,11 @@ from dynamo.tls.authority import Authority
 from dynamo.tls.certificates import Certificates
 
 
-def issued(directory, node, *, cluster="books", days_ago=0, hosts=()):
+def issued(directory, node, *, cluster="books", days_ago=0, hosts=(), processes=1):
     """The folder of a node, from the authority in a directory."""
-    Authority(directory, cluster, datetime.now(UTC) - timedelta(days=days_ago)).issue(node, hosts)
+    Authority(directory, cluster, datetime.now(UTC) - timedelta(days=days_ago)).issue(
+        node, hosts, processes
+    )
     return directory / node
 
 

@@ -1,0 +1,89 @@
+"""The nodes of `dynamo serve --processes N`, which all follow from one node's settings.
+
+    process   node_id   ports     data_dir               certs_dir
+    1         n1        as set    as set                 as set
+    2         n1-2      each + 1  DATA_DIR/processes/2   CERTS_DIR/2
+
+The first is the node of the settings, so seeds name it, and a single node can get more processes.
+"""
+
+from dataclasses import replace
+from itertools import combinations
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dynamo.config import NodeConfig, Seed
+from dynamo.core.ids import is_node_id, process_id
+from dynamo.errors import ConfigError, StartupError
+from dynamo.storage.disk.directory import PROCESSES, further_processes
+
+REMOVED_STATUS: Final = 3
+"""The exit status with which a process tells its supervisor that its node is no member any more."""
+
+_PORTS: Final = ("http_port", "rpc_port", "redis_port")
+
+
+class Process(NamedTuple):
+    """One of the processes of a machine; the first has the number 1."""
+
+    number: int
+    among: int
+
+
+def configs_of(config: NodeConfig, processes: int) -> list[NodeConfig]:
+    """The settings of each process.
+
+    Raises:
+        ConfigError: the names or ports of so many do not fit.
+    """
+    _check_fit(config, processes)
+    configs = [_of_process(config, number) for number in range(1, processes + 1)]
+    seeds = config.seeds or tuple(Seed(one.node_id, one.advertised_rpc) for one in configs)
+    return [replace(one, machine=config.machine or config.node_id, seeds=seeds) for one in configs]
+
+
+def _of_process(config: NodeConfig, number: int) -> NodeConfig:
+    if number == 1:
+        return config
+    return replace(
+        config,
+        node_id=process_id(config.node_id, number),
+        data_dir=config.data_dir / PROCESSES / str(number),
+        certs_dir=config.certs_dir and str(Path(config.certs_dir, str(number))),
+        http_port=config.http_port + number - 1,
+        rpc_port=config.rpc_port + number - 1,
+        redis_port=config.redis_port and config.redis_port + number - 1,
+    )
+
+
+def _check_fit(config: NodeConfig, processes: int) -> None:
+    if not is_node_id(last := process_id(config.node_id, processes)):
+        raise ConfigError(f"[node] node_id is too long: {last} has more than 64 characters")
+    ports = {name: port for name in _PORTS if (port := getattr(config, name))}
+    need = f"{processes} processes need {processes} ports from each on"
+    for name, port in ports.items():
+        if port + processes - 1 > 65535:
+            raise ConfigError(f"[node] {name} is {port}, but {need}, and the last port is 65535")
+    for one, other in combinations(ports, 2):
+        if 0 < abs(ports[one] - ports[other]) < processes:
+            raise ConfigError(
+                f"[node] {one} is {ports[one]} and {other} is {ports[other]}, but {need}:"
+                " set them further apart"
+            )
+
+
+def require_all_run(config: NodeConfig, processes: int) -> None:
+    """Check that no node with data here is left out, which would silently cost replicas.
+
+    Raises:
+        StartupError: one is.
+    """
+    found = further_processes(config.data_dir)
+    if left_out := [number for number in found if number > processes]:
+        names = ",".join(process_id(config.node_id, number) for number in left_out)
+        raise StartupError(
+            f"{config.data_dir} has the data of {max(left_out)} processes: start it with"
+            f" --processes {max(left_out)}. To run fewer, first retire the others with `dynamo"
+            f" cluster change --leave {names}`, and when they have left, delete"
+            f" {', '.join(str(found[number]) for number in left_out)}"
+        )

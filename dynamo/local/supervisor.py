@@ -1,0 +1,156 @@
+"""Runs a node for each core of a machine, and starts again those that exit (`processes.py`).
+
+Each is a `dynamo serve` of its own that reads the same settings. They share the supervisor's
+standard error, and end with it, also if it is killed.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dynamo.config import NodeConfig
+from dynamo.core.ids import NodeId
+from dynamo.errors import StartupError
+from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
+from dynamo.logs import log_to_stderr
+from dynamo.ports import require_free_ports
+from dynamo.settings import load
+from dynamo.signals import STOP_SIGNALS, handle_signals
+from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
+from dynamo.tls.certificates import certificates_of
+
+log = logging.getLogger(__name__)
+
+PAUSE_S_MIN: Final = 0.5
+PAUSE_S_MAX: Final = 30.0
+"""The pause before a restart. It doubles, until a process has run for twice the longest pause."""
+
+STOP_S_MAX: Final = 20.0
+"""A process that has not stopped by then is killed."""
+
+
+def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
+    """Run so many nodes until one of `STOP_SIGNALS` comes, or all have left their cluster.
+
+    Raises:
+        ConfigError: a setting or a certificate is wrong.
+        StartupError: the nodes cannot start.
+    """
+    open_missing()
+    settings = load(path, os.environ)
+    configs = configs_of(settings.node, processes)
+    # Checked for all first, so that no machine joins with only some of its nodes.
+    require_all_run(settings.node, processes)
+    for config in configs:
+        require_free_ports(config)
+        certificates_of(config, settings.cluster.name, lambda: time.time_ns() // 1_000_000)
+    write_in_background()
+    log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
+    handle_signals()
+    command = (sys.executable, "-m", "dynamo", "serve", f"--config={path}")
+    asyncio.run(_run(configs, (*command, f"--processes={processes}"), stop_on_eof=stop_on_eof))
+
+
+async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on_eof: bool) -> None:
+    supervisor = Supervisor(
+        {one.node_id: (*command, f"--process={i + 1}") for i, one in enumerate(configs)}
+    )
+    for number in STOP_SIGNALS:
+        asyncio.get_running_loop().add_signal_handler(number, supervisor.stop)
+    if stop_on_eof:
+        call_at_end_of_input(supervisor.stop)
+    await supervisor.run()
+
+
+def pause_after(pause_s: float, ran_s: float) -> float:
+    """The pause before the next start, after a pause and a run of these lengths."""
+    return (
+        PAUSE_S_MIN if ran_s >= 2 * PAUSE_S_MAX else min(max(2 * pause_s, PAUSE_S_MIN), PAUSE_S_MAX)
+    )
+
+
+class Supervisor:
+    """Keeps a process running for each node. A process that prints a line has served."""
+
+    def __init__(self, commands: Mapping[NodeId, Sequence[str]]) -> None:
+        self._commands = commands
+        self._stopping = asyncio.Event()
+        self._has_served = False
+        self._untried = set(commands)
+
+    def stop(self) -> None:
+        """Let `run` stop all processes, and return."""
+        self._stopping.set()
+
+    async def run(self) -> None:
+        """Returns when all processes have exited: after `stop`, or because their nodes have left.
+
+        Raises:
+            StartupError: each has exited before any served, so the cause is common to all.
+        """
+        async with asyncio.TaskGroup() as group:
+            for node in self._commands:
+                group.create_task(self._keep(node))
+        if self._is_hopeless:
+            raise StartupError("no process could start; their messages are above")
+
+    async def _keep(self, node: NodeId) -> None:
+        clock_s, pause_s = asyncio.get_running_loop().time, 0.0
+        while not self._stopping.is_set():
+            started_s = clock_s()
+            try:
+                status = await self._run_once(self._commands[node])
+            except OSError as error:
+                log.error("a process cannot be made", extra={"member": node, "reason": str(error)})
+                status = None
+            if self._stopping.is_set():
+                return
+            self._untried.discard(node)
+            if self._is_hopeless:
+                self.stop()
+            if status == REMOVED_STATUS:
+                log.warning("a node has left, and is not started again", extra={"member": node})
+                return
+            if not self._stopping.is_set():
+                pause_s = pause_after(pause_s, clock_s() - started_s)
+                said = {"member": node, "status": status, "pause_s": pause_s}
+                log.error("a process has exited, and is started again", extra=said)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._stopping.wait(), pause_s)
+
+    @property
+    def _is_hopeless(self) -> bool:
+        return not (self._untried or self._has_served)
+
+    async def _run_once(self, command: Sequence[str]) -> int:
+        process = await asyncio.create_subprocess_exec(
+            *command,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            start_new_session=True,  # Ctrl-C on a terminal must reach only the supervisor
+        )
+        assert process.stdout is not None
+        async with asyncio.TaskGroup() as group:
+            stopper = group.create_task(self._end_on_stop(process))
+            async for line in process.stdout:
+                self._has_served = True
+                say(line.decode(errors="replace").rstrip())
+            status = await process.wait()
+            stopper.cancel()
+        return status
+
+    async def _end_on_stop(self, process: asyncio.subprocess.Process) -> None:
+        await self._stopping.wait()
+        with suppress(ProcessLookupError):
+            os.kill(process.pid, signal.SIGTERM)
+            os.kill(process.pid, signal.SIGCONT)  # a paused process gets SIGTERM only after this
+            await asyncio.sleep(STOP_S_MAX)
+            log.error("a process does not stop, and is killed", extra={"pid": process.pid})
+            os.kill(process.pid, signal.SIGKILL)

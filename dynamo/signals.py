@@ -1,0 +1,41 @@
+"""The signals that a node and its supervisor answer, and the one that a parent's death sends."""
+
+import ctypes
+import faulthandler
+import logging
+import signal
+import sys
+from contextlib import suppress
+
+log = logging.getLogger(__name__)
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+
+IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""Other servers reload settings or reopen logs on these. By default they would kill the node."""
+
+_PR_SET_PDEATHSIG = 1  # sys/prctl.h
+
+
+def handle_signals() -> None:
+    """Answer all usual signals. The event loop takes over those that stop, once it runs."""
+
+    def ignore(number: int, _: object) -> None:
+        log.warning(
+            "signal ignored: restart the node to apply new settings; SIGTERM stops it",
+            extra={"signal": signal.Signals(number).name},
+        )
+
+    faulthandler.enable()
+    for number in STOP_SIGNALS:  # process 1 of a container gets no signal without a handler
+        signal.signal(number, lambda *_: sys.exit(0))
+    for number in IGNORED_SIGNALS:
+        signal.signal(number, ignore)
+        signal.siginterrupt(number, False)
+
+
+def signal_when_parent_dies(number: signal.Signals) -> None:
+    """Ask the system to send a signal to this process then. Only Linux offers this."""
+    if sys.platform == "linux":
+        with suppress(OSError, AttributeError):  # not every C library has it
+            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)

@@ -1,0 +1,92 @@
+"""The settings of each process of a machine, and their supervisor."""
+
+import asyncio
+from dataclasses import replace
+from itertools import accumulate
+from pathlib import Path
+
+import pytest
+
+from dynamo.config import NodeConfig, Seed
+from dynamo.core.ids import Address
+from dynamo.errors import ConfigError, StartupError
+from dynamo.local import supervisor
+from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
+from dynamo.local.supervisor import Supervisor, pause_after
+from dynamo.storage.disk.directory import DataDirectory
+from dynamo.tls.certificates import certificates_of
+from tests.cluster.harness import eventually
+from tests.unit.tls.certs import issued
+
+ONE = NodeConfig(node_id="db", data_dir=Path("data"), redis_port=6379)
+
+
+def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
+    seeds = (Seed("a", Address("a", 9098)),)
+    first, _, third = configs_of(replace(ONE, seeds=seeds), 3)
+    assert first == replace(ONE, seeds=seeds, machine="db")
+    assert (third.node_id, third.machine, third.seeds) == ("db-3", "db", seeds)
+    assert (third.http_port, third.rpc_port, third.redis_port) == (8100, 9100, 6381)
+
+
+def test_without_seeds_the_processes_found_one_cluster():
+    for config in configs_of(ONE, 2):
+        assert [seed.node_id for seed in config.seeds] == ["db", "db-2"]
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"node_id": "n" * 63}, {"http_port": 65533}, {"redis_port": 8095}, {"rpc_port": 8101}]
+)
+def test_names_and_ports_that_do_not_fit_are_refused(wrong):
+    with pytest.raises(ConfigError, match=next(iter(wrong))):
+        configs_of(replace(ONE, **wrong), 4)
+
+
+def test_fewer_processes_than_have_data_are_refused_with_the_remedy(tmp_path):
+    config = replace(ONE, data_dir=tmp_path)
+    for one in reversed(configs_of(config, 4)):
+        DataDirectory(one.data_dir, cluster="c", node_id=one.node_id, partitions=8).close()
+    require_all_run(config, 4)
+    require_all_run(config, 5)
+    with pytest.raises(StartupError, match=r"--processes 4.*--leave db-3,db-4`"):
+        require_all_run(config, 2)
+
+
+def test_each_process_has_a_certificate_in_the_folder_of_the_node_and_is_renewed(tmp_path):
+    folder = issued(tmp_path, "db", days_ago=900, processes=2)
+    issued(tmp_path, "db")
+    *two, third = configs_of(replace(ONE, certs_dir=str(folder)), 3)
+    assert all(certificates_of(config, "books", lambda: 0) for config in two)
+    with pytest.raises(ConfigError, match="--processes"):
+        certificates_of(third, "books", lambda: 0)
+
+
+def test_pauses_double_up_to_a_limit_and_begin_anew_after_a_long_run():
+    pauses = [*accumulate([0] * 8 + [3600], pause_after, initial=0)]
+    assert pauses[1:] == [0.5, 1, 2, 4, 8, 16, 30, 30, 0.5]
+
+
+def shell(script):
+    return "sh", "-c", script
+
+
+async def test_a_process_is_started_again_until_its_node_has_left(tmp_path, monkeypatch):
+    monkeypatch.setattr(supervisor, "PAUSE_S_MIN", 0.001)
+    runs = tmp_path / "runs"
+    counts = f"echo serves; echo >> {runs}; exit $(wc -l < {runs})"
+    await asyncio.wait_for(Supervisor({"n1": shell(counts)}).run(), 30)
+    assert runs.read_text() == "\n" * REMOVED_STATUS
+
+
+async def test_the_supervisor_gives_up_if_no_process_can_start():
+    with pytest.raises(StartupError):
+        await asyncio.wait_for(Supervisor({"n1": ["false"], "n2": ["/nowhere"]}).run(), 30)
+
+
+async def test_a_process_that_ignores_the_stop_is_killed(tmp_path, monkeypatch):
+    monkeypatch.setattr(supervisor, "STOP_S_MAX", 0.01)
+    stubborn = Supervisor({"n1": shell(f"trap '' TERM; : > {tmp_path}/runs; read never")})
+    running = asyncio.create_task(stubborn.run())
+    await eventually((tmp_path / "runs").exists, within_s=30, what="it runs")
+    stubborn.stop()
+    await asyncio.wait_for(running, 30)
