@@ -35,7 +35,7 @@ _QUORUMS = {
     "w": "Number of replicas that must have stored a write.",
     "pw": "Number of primaries that must have stored a write.",
     "dw": "Number of replicas that must have a write on disk.",
-    "node_confirms": "Number of distinct nodes that must answer, for reads and writes.",
+    "node_confirms": "Number of distinct machines that must answer, for reads and writes.",
 }
 """The quorum options and their help."""
 

@@ -48,6 +48,7 @@ def print_status(status: MoveStatus) -> None:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
         notes.append(("less safe", f"{len(shared)} partitions lack a zone: {shown}{more}"))
+    notes += [("note", note) for note in status.notes]
     _print(f"epoch {status.epoch}   {progress(status)}", status.nodes, notes)
 
 

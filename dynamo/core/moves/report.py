@@ -84,7 +84,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
     in one zone although another zone has none. `resize_due` says that the placement has yet to
-    follow a changed `n_val` or a new bucket type.
+    follow a changed `n_val` or a new bucket type. `notes` are those of a plan.
     """
 
     epoch: int
@@ -100,6 +100,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     moves: list[Move]
     nodes: list[NodeShare]
     resize_due: bool = False
+    notes: list[str] = []
 
     @property
     def is_settled(self) -> bool:
@@ -153,6 +154,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
         moves=[_move(placement, partition, len(nodes)) for partition, nodes in behind.items()],
         nodes=_shares_ahead(survey),
         resize_due=resize_due,
+        notes=_notes(placement),
     )
 
 

@@ -37,7 +37,7 @@ _USES: Final = {
     "rw": "In place of both `r` and `w`, if neither is given.",
     "pw": "Primaries that must hold the write; stand-ins do not count.",
     "pr": "Primaries that must answer a read; stand-ins do not count.",
-    "node_confirms": "Distinct nodes that must answer a read or hold a write.",
+    "node_confirms": "Distinct machines that must answer a read or hold a write.",
     "basic_quorum": "Without `notfound_ok`, give up at a majority of not-founds.",
     "notfound_ok": "Whether 'I hold nothing' is a good answer.",
     "asis": "Checked, and without effect.",

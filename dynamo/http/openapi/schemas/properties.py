@@ -79,7 +79,7 @@ _USES: Final = {
     "last_write_wins": "Whether clocks decide between concurrent values, which loses some.",
     "linkfun": "Kept and shown, without effect here.",
     "n_val": "Replicas of each key.",
-    "node_confirms": "Distinct nodes that must answer a read or hold a write.",
+    "node_confirms": "Distinct machines that must answer a read or hold a write.",
     "notfound_ok": "Whether 'I hold nothing' is a good answer to a read.",
     "old_vclock": "Kept and shown; contexts are not pruned here.",
     "postcommit": "Kept and shown; hooks are not run here.",
