@@ -230,7 +230,9 @@ def up(
     help="Run so many nodes, best one for each core, and restart those that exit. The first is the"
     " node of the settings; the others are named ID-2, ID-3, ... and take the next ports.",
 )
-@click.option("--process", type=click.IntRange(1), hidden=True)  # a supervisor's child
+@click.option(
+    "--process", type=click.IntRange(1), hidden=True, help="For the supervisor: which one this is."
+)
 def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int | None) -> None:
     """Run one node in the foreground, or one for each core, until SIGTERM or Ctrl-C.
 

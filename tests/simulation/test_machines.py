@@ -68,6 +68,22 @@ def test_a_node_that_fails_during_a_write_is_replaced_on_its_own_machine():
     in_world(1, Options(nodes=6, shared=3), scenario)
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize("lost", [("n1", "n4", "n7"), ("n3", "n6", "n9")])
+def test_a_machine_that_lost_its_disk_is_refilled(lost):
+    async def scenario(world):
+        await world.start_all()
+        for key in KEYS:
+            await put(world, "n1", key, "v", WriteQuorum(n=3, w=3))
+        for name in lost:
+            world.crash(name)
+            world.wipe(name)
+        await world.start_all()
+        await until(lambda: all(len(holders(world, k)) == 3 for k in KEYS), within_s=60, every_s=1)
+
+    in_world(1, Options(nodes=9, seeds=3, shared=3), scenario)
+
+
 def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     async def scenario(world):
         await asyncio.gather(world.start("n1"), world.start("n4"))
@@ -99,7 +115,7 @@ def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(s
     in_world(1, THREE, scenario)
 
 
-@pytest.mark.parametrize("gateway", ["n1", "n4"])
+@pytest.mark.parametrize("gateway", ["n1", pytest.param("n4", marks=pytest.mark.thorough)])
 def test_a_gateway_serves_and_holds_nothing(gateway):
     async def scenario(world):
         world.machines[gateway].settings = {"weight": 0}
@@ -126,6 +142,7 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
     in_world(1, replace(THREE, nodes=4, cluster=cluster), scenario)
 
 
+@pytest.mark.thorough
 def test_a_member_becomes_a_gateway_and_leaves():
     async def scenario(world):
         await world.start_all()

@@ -1,0 +1,18 @@
+"""A plan is made beside the event loop."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from dynamo.node.placement.planner import Planner
+
+
+async def test_the_loop_runs_while_a_placement_is_computed():
+    loop, has_run = asyncio.get_running_loop(), threading.Event()
+
+    def compute():
+        loop.call_soon_threadsafe(has_run.set)
+        return has_run.wait(30)
+
+    with ThreadPoolExecutor(1) as executor:
+        assert await Planner(executor).run(compute)
