@@ -70,10 +70,11 @@ def _fields(text: str) -> dict[str, Raw]:
     try:
         return _FIELDS.decode(text)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise ValueError(
-            f"it is not one whole JSON object ({error}). To get one on each line, use"
-            f" `jq -c {'.[]' if text.startswith('[') else '.'} FILE`"
-        ) from None
+        said = f"it is not one whole JSON object ({error})"
+        if text.startswith("[") or text == "{":
+            each = "'.[]'" if text.startswith("[") else "."
+            said += f". To get one on each line, use `jq -c {each} FILE`"
+        raise ValueError(said) from None
 
 
 def _key(field: Raw) -> str:

@@ -53,7 +53,9 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
             if len(line) == LINE_CHARS_MAX:
                 raise BadLine(number, f"it has more than {LINE_CHARS_MAX} characters")
-            if _UNDECODABLE in line or "\0" in line:
+            if "\0" in line:
+                raise BadLine(number, "it has a NUL character, so the file is damaged or no text")
+            if _UNDECODABLE in line:
                 raise BadLine(
                     number,
                     f"this is not text in {encoding}. Save the file as UTF-8, or name its encoding,"

@@ -34,7 +34,11 @@ _FORMS: Final = {
 
 _NOT_KEPT: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
 _TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')  # a spreadsheet may split at any of them
+_TOTAL: Final = re.compile(r"\s*(grand )?(totals?|sum|summe|gesamt):?\s*", re.IGNORECASE)
+_NUMBER: Final = re.compile(r"[\d\W]+")
 _MORE: Final = Decoder(dict[str, object])
+
+_Row = tuple[int, list[str]]
 
 
 class _Header(NamedTuple):
@@ -54,11 +58,18 @@ def header_row(separator: str) -> bytes:
 def row_of(record: Record, separator: str) -> bytes:
     """A record with its line end."""
     more = msgspec.to_builtins(record)
-    cells = ["" if _NOT_KEPT.search(more.get(n, "\0")) else guarded(more.pop(n)) for n in _TEXTS]
+    cells = [guarded(more.pop(name)) if _fits_cell(name, more) else "" for name in _TEXTS]
     cells += [more.pop("expires_at", ""), str(more.pop("siblings", ""))]
     cells.append(to_json(more).decode() if more else "")
     quoted = ['"' + c.replace('"', '""') + '"' if _TO_QUOTE.search(c) else c for c in cells]
     return f"{separator.join(quoted)}\r\n".encode()
+
+
+def _fits_cell(name: str, fields: dict[str, str]) -> bool:
+    text = fields.get(name)
+    if text is None or (name == "key" and text != text.strip()):
+        return False
+    return _NOT_KEPT.search(text) is None
 
 
 def read_table(
@@ -74,15 +85,21 @@ def read_table(
     Raises:
         BadLine: there is no header, or a row does not fit it.
     """
-    wanted = [_plain(name) for name in layout or ("key", "value") if name is not None]
+    wanted = [name for name in layout or ("key", "value") if name is not None]
     header = _find_header(lines, wanted, note, advice="" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout)
-    key, value = (names[[*map(_plain, names)].index(name)] for name in (wanted[0], wanted[-1]))
-    for number, cells in _rows(lines, header):
-        if not "".join(cells).strip() or [cell.strip() for cell in cells] == header.names:
-            continue
+    key, value = (
+        names[[*map(_plain, names)].index(_plain(name))] for name in (wanted[0], wanted[-1])
+    )
+    rows = (
+        (number, cells)
+        for number, cells in _rows(lines, header)
+        if "".join(cells).strip() and [cell.strip() for cell in cells] != header.names
+    )
+    for number, cells in _without_totals(rows):
         try:
             row = _by_column(cells, names, header.separator)
+            row[key] = row[key].strip()  # nobody sees such blanks, and nobody would find the key
             if layout is None:
                 yield number, _record(row)
             elif layout.value is None:
@@ -94,7 +111,7 @@ def read_table(
 
 
 def _plain(name: str) -> str:
-    return name.strip().casefold()
+    return name.strip().casefold().replace(" ", "_").replace("-", "_")
 
 
 def _find_header(
@@ -106,7 +123,7 @@ def _find_header(
         fitting = []
         for separator in SEPARATORS:
             [cells] = csv.reader([line], delimiter=separator, skipinitialspace=True)
-            if {*wanted} <= {*map(_plain, cells)}:
+            if {*map(_plain, wanted)} <= {*map(_plain, cells)}:
                 is_padded = f"{separator} " in line or f" {separator}" in line
                 fitting.append(_Header(number, [c.strip() for c in cells], separator, is_padded))
         if fitting:
@@ -135,7 +152,7 @@ def _column_names(header: _Header, layout: Layout | None) -> list[str]:
     return names
 
 
-def _rows(lines: Iterable[Line], header: _Header) -> Iterator[tuple[int, list[str]]]:
+def _rows(lines: Iterable[Line], header: _Header) -> Iterator[_Row]:
     """The cells of each row, and the line on which it begins."""
     first = chars = 0
 
@@ -158,6 +175,23 @@ def _rows(lines: Iterable[Line], header: _Header) -> Iterator[tuple[int, list[st
         raise BadLine(
             first, f'a quote is not closed, or one within a cell is not doubled as "" ({error})'
         ) from None
+
+
+def _without_totals(rows: Iterable[_Row]) -> Iterator[_Row]:
+    """The rows, unless the last has a label such as "Total", empty cells, and else only numbers."""
+    held = None
+    for row in rows:
+        if held is not None:
+            yield held
+        filled = [cell for cell in row[1] if cell]
+        is_totals = _TOTAL.fullmatch(filled[0]) and len(filled) < len(row[1])
+        held = row if is_totals and all(map(_NUMBER.fullmatch, filled[1:])) else None
+        if held is None:
+            yield row
+    if held is not None:
+        raise BadLine(
+            held[0], "this looks like a row of totals: remove it, or move it up to keep it"
+        )
 
 
 def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[str, str]:

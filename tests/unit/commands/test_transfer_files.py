@@ -44,12 +44,16 @@ def test_encodings_and_line_ends_make_no_difference(text, encoding, end):
     [
         'sep=;\nkey;value\nä;1,5\n007;"two\nlines"',
         'Stock, by key;;\n;;\n;Key;VALUE\n;ä;1,5\n;;\n;007;"two\nlines";\n',
-        'value\tkey\tttl_s\n1,5\tä\n"two\nlines"\t007\t\n',
+        'value\tkey\tContent Type\n1,5\t ä \n"two\nlines"\t007\t\n',
         'key, value\nä , "1,5"\nkey, value\n007, "two\nlines"\n\x1a',
     ],
 )
 def test_separators_titles_and_empty_cells_make_no_difference(text):
     assert pairs(text) == pairs(CSV)
+
+
+def test_a_key_may_be_called_total():
+    assert pairs("key,value\ntotal,\nsum,5\n") == [("total", ""), ("sum", "5")]
 
 
 def test_another_encoding_is_not_guessed():
@@ -75,6 +79,7 @@ def test_other_records_are_stored_as_json_and_no_number_is_changed():
         ("key,value,Key\n", 1),
         (CSV + "a,1,5\n", 5),
         (CSV + "Total\n", 5),
+        ("key,value,ttl_s\na,b,5\nTotal,,5\n\n", 3),
         (CSV + ",a\n", 5),
         (CSV + 'a,"open\nb,c\n', 5),
         ("key,value,expires_at\na,b,01/02/2030\n", 2),
@@ -124,9 +129,9 @@ def test_any_text_is_read_or_refused(start, rest, layout):
     ],
 )
 def test_what_a_spreadsheet_would_convert_is_marked_as_text(text):
-    [record] = records_of(text.encode(), found(Value(body=text.encode())), NOW)
+    [record] = records_of(text.strip().encode(), found(Value(body=text.encode())), NOW)
     [cells] = csv.reader([row_of(record, ",").decode()])
-    assert cells[:2] == [f"'{text}"] * 2
+    assert cells[:2] == [f"'{text.strip()}", f"'{text}"]
 
 
 @pytest.mark.parametrize("text", ["", "red", "42", "user1", "'tis", '{"a":-1}', "5 apples", "may"])
