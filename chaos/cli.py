@@ -57,7 +57,7 @@ class _Group(click.Group):
             raise
         except Exception as error:
             traceback.print_exc()
-            raise _CannotWork("this is a fault of the lab's own: there is no verdict") from error
+            raise _CannotWork("this is a bug in the lab: there is no verdict") from error
 
 
 @click.group(cls=_Group, context_settings={"help_option_names": ["-h", "--help"]})
@@ -88,19 +88,19 @@ _out = click.option(
 _seed = click.option(
     "--seed",
     type=click.IntRange(0, _SEED_MAX),
-    help="Of everything that the lab draws; drawn itself if not given, and said.",
+    help="Seeds everything that the lab draws. Random if not given; the report shows it.",
 )
 _cut = click.option(
     "--cut",
     "cuts",
     type=click.Choice([str(kind) for kind in CutKind]),
     multiple=True,
-    help="How links may be cut, by experiments that leave it open. May be repeated.",
+    help="How to cut links, in experiments that allow a choice. May be repeated.",
 )
 _node_command = click.option(
     "--node-command",
     default="",
-    help="Program that is a node in place of `python -m dynamo`, to try one that is broken.",
+    help="Start nodes with this instead of `python -m dynamo`, e.g. with a planted bug.",
 )
 _secure = click.option(
     "--secure", is_flag=True, help="With TLS between nodes and to clients, and with logins."
@@ -161,7 +161,7 @@ def run(name: str, **options: Unpack[_Options]) -> None:
     "faults",
     type=click.Choice(FAULTS),
     multiple=True,
-    help="Under which fault, beside none; under all if not given. May be repeated.",
+    help="Measure under this fault; under all if not given. May be repeated.",
 )
 @_cluster_options
 def matrix(faults: tuple[str, ...], **options: Unpack[_Options]) -> None:
@@ -180,7 +180,7 @@ def matrix(faults: tuple[str, ...], **options: Unpack[_Options]) -> None:
 )
 @_cluster_options
 def soak(duration_s: float, **options: Unpack[_Options]) -> None:
-    """Break whatever a seed says.
+    """Run random faults, drawn from a seed.
 
     It is judged at the end, from what it recorded of all rounds. For more than an hour, take
     another seed.
@@ -191,7 +191,7 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
-    """Judge the run in DIRECTORY again, from its files, and write its report anew."""
+    """Judge the run in DIRECTORY again, from its files, and rewrite its report."""
     raise SystemExit(STATUS[batch.report(directory, Console())])
 
 
@@ -200,7 +200,7 @@ def report(directory: Path) -> None:
 def replay(directory: Path) -> None:
     """Run again what was run in DIRECTORY, with the same seed.
 
-    The lab draws the same; what the machine does to the timing of processes it cannot repeat.
+    Load and faults are the same, but the timing of processes differs.
     """
     command = read_run(directory).command
     try:
@@ -240,7 +240,7 @@ def check(file: str, level: str) -> None:
 
 @main.command()
 def doctor() -> None:
-    """See that everything is there to run experiments, and get what is missing."""
+    """Check that experiments can run here, and install what is missing."""
     console = Console(highlight=False)
     probes = asyncio.run(examine(lambda line: console.print(line, markup=False)))
     for probe in probes:

@@ -58,7 +58,7 @@ def acknowledged(operations: Iterable[Operation]) -> list[Operation]:
 
 
 class ReplacedByContext:
-    """One object that keeps siblings."""
+    """A key that keeps siblings."""
 
     keeps_one: ClassVar[bool] = False
 
@@ -98,7 +98,7 @@ class ReplacedByContext:
 
 
 class ReplacedByTheLast:
-    """One object of which only the last write stays."""
+    """A key with last write wins."""
 
     keeps_one: ClassVar[bool] = True
 
@@ -124,7 +124,7 @@ class ReplacedByTheLast:
 
 
 def _known_s(operations: Iterable[Operation]) -> dict[str, float]:
-    """By text, when it was first known to be stored: acknowledged, or shown."""
+    """For each value, when it was first acknowledged or read."""
     known_s: dict[str, float] = {}
     for operation in operations:
         if operation.outcome is not Outcome.OK:

@@ -84,12 +84,12 @@ class Found(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A call that was put next, and what to go back to.
+    """A placed call, and what backtracking needs.
 
     Attributes:
         before: what the register held.
-        low: the first bounded call that had not been put anywhere.
-        others: calls to try in its place.
+        low: the first bounded call that was not placed.
+        others: calls to try instead.
     """
 
     number: int
@@ -110,13 +110,10 @@ class Search:
     """
 
     def __init__(self, calls: Sequence[Call], initial: State, *, looks_ahead: bool = True) -> None:
-        """Nothing is searched yet.
+        """`calls` are by invocation.
 
-        Args:
-            calls: by invocation.
-            initial: what the register holds at first.
-            looks_ahead: turn back where a value would be replaced that somebody has yet to read.
-                Without, the longest order that is found is the longest there is.
+        With `looks_ahead`, the search never replaces a value that has yet to be read. Without it,
+        the longest order found is the longest there is.
         """
         bounded = [call for call in calls if not call.may_never_be]
         self._calls = bounded + [call for call in calls if call.may_never_be]
@@ -193,9 +190,9 @@ class Search:
         return iter(writes if unread is None else (unread,))
 
     def _position(self) -> tuple[int, int, int, State]:
-        """What the rest of the search depends on.
+        """A key for the remaining search.
 
-        Nearly all calls are before the first that is missing, so few bits of each set are kept.
+        Nearly all calls before the first missing one are placed, so few bits are kept.
         """
         bounded = self._put & ((1 << self._bounded) - 1)
         return self._low, bounded >> self._low, self._put >> self._bounded, self._state

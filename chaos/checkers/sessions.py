@@ -129,7 +129,7 @@ class _Past:
         return missed
 
     def _flips(self, read: Operation, newest: str) -> bool:
-        """Whether it shows an old value again, where a newer one has replaced it for good."""
+        """Whether a read shows an old value again after a newer one, with last write wins."""
         shown = read.shown or ()
         return (
             self._rule.keeps_one

@@ -83,7 +83,7 @@ class _Scene:
 
 @dataclass(frozen=True, kw_only=True)
 class _Window:
-    """One fault in its scene."""
+    """One fault, with the samples and requests of its time."""
 
     scene: _Scene
     fault: Fault
@@ -150,7 +150,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def probes_passed(trial: Trial) -> RuleOutcome:
-    """Look at what the lab found when it tried its tools."""
+    """Check the results of the lab's probes of its own tools."""
     probes = trial.head.probes
     failed = [f"the probe of {p.name} failed: {p.said}" for p in probes if not p.passed]
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
@@ -201,7 +201,7 @@ def _in_trouble(window: _Window) -> str:
 
 
 def _rose(scene: _Scene, span: Window, names: Sequence[str], said: str) -> str:
-    """Whether counters rose faster than in calm times; what they count, as `said` has it."""
+    """A sign if the counters rose faster than in calm times; `said` names what they count."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
         for from_s, until_s, growth in grown(life, names):
@@ -295,7 +295,7 @@ def _refused(window: _Window) -> str:
 
 
 def _refilled(window: _Window) -> str:
-    """What the node lost was seen to be missing, or to be brought back."""
+    """Keys were seen to be missing from the wiped node, or to be repaired."""
     later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
     divergent = max((sample.divergent or 0 for sample in later), default=0)
     if divergent:
@@ -308,12 +308,12 @@ def _refilled(window: _Window) -> str:
 
 
 class _Stamp(NamedTuple):
-    """When a value in a dump was written, by the clock of the node that was asked.
+    """The timestamp of a dumped value.
 
     Attributes:
-        at_s: by the lab's.
-        off_ms: the one less the other.
-        doubt_ms: how far that may be wrong, as the request took its time.
+        at_s: when it was written, by the lab's clock.
+        off_ms: the node's clock minus the lab's.
+        doubt_ms: the uncertainty of that, from the request's duration.
     """
 
     node: str
@@ -323,7 +323,7 @@ class _Stamp(NamedTuple):
 
 
 def _clock_differs(window: _Window) -> str:
-    """Values written through the node bear other times than those written through others."""
+    """Values written through the node have timestamps that are off from the others."""
     trial = window.scene.trial
     wrong = {node for f in trial.head.faults if f.kind == "clock" for node in f.targets}
     stamps = [*_stamps(trial)]
@@ -344,7 +344,7 @@ def _clock_differs(window: _Window) -> str:
 
 
 def _stamps(trial: Trial) -> Iterator[_Stamp]:
-    """Of acknowledged values; of those in buckets with siblings only, if there are any."""
+    """The timestamps of acknowledged values; only of buckets with siblings, if there are any."""
     held = {
         ((state.bucket, state.key), value.text): value.modified_at_ms
         for state in trial.final

@@ -95,12 +95,12 @@ def _answered(operations: Iterable[Operation], kind: Action) -> Iterable[Operati
 
 
 def _away(operation: Operation) -> dict[str, float]:
-    """What other nodes than the coordinator took."""
+    """The round trips of all replicas except the coordinator."""
     return {node: t for node, t in took_s(operation.note).items() if node != operation.node}
 
 
 def _samples(operations: Iterable[Operation], back_s: float) -> dict[Pair, Seconds]:
-    """Ways there. On its own node a read takes next to nothing, and a write a commit."""
+    """One-way delays. A local write takes as long as its commit; a local read is left out."""
     found: dict[Pair, list[float]] = defaultdict(list)
     for operation in operations:
         for node, t in took_s(operation.note).items():

@@ -152,7 +152,7 @@ async def _count_buried(stage: Stage, doomed: Sequence[Doomed], primary: str) ->
 
 
 async def _tear(stage: Stage, torn: Doomed, alone: str) -> None:
-    """Write and delete the same keys, on the two sides of a cut."""
+    """Write keys on one side of a split, and delete them on the other."""
     stage.say(f"{alone} writes what the others delete")
     places = {key: (str(torn.mode.conflicts), torn.bucket, key) for key in torn.keys}
     keys = [key for key in torn.keys if alone in stage.placements[places[key]].primaries]

@@ -42,7 +42,7 @@ def on_time(trial: Trial) -> Findings:
 
 
 class Expiry(Experiment):
-    """The node that was away holds the lasting values that the expired ones replaced."""
+    """The node that was down still holds older values without a TTL."""
 
     id = "E31"
     name = "expiry"

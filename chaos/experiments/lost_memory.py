@@ -40,8 +40,8 @@ class LostMemory(Experiment):
     name = "lost-memory"
     title = "A node forgets everything, and clients go on writing through it"
     hypothesis = (
-        "A node that lost its disk does not know which versions it once made. What it writes now"
-        " must not be mistaken for something old, whatever name and address it has."
+        "A node that lost its disk does not know which version numbers it has used. Other replicas"
+        " must not mistake its new writes for old ones."
     )
     faults = "A node is killed, its disk is emptied, and it starts again. Clients never stop."
     must_hold = (

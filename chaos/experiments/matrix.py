@@ -78,13 +78,13 @@ class Matrix(Experiment):
         " and how much."
     )
     faults = (
-        "One trial each: nothing; n1 n2 | n3 n4 n5; n1 | the rest; a ring in which every node hears"
-        f" another majority; {_DOWN} killed; {_DOWN} standing still. Clients ask the nodes of their"
-        f" side, and never the dead {_DOWN}."
+        "One trial each: no fault; n1 n2 | n3 n4 n5; n1 | the rest; each node reaches only its two"
+        f" neighbours; {_DOWN} killed; {_DOWN} paused. Clients ask the nodes of their side, and"
+        " never a dead or paused one."
     )
     must_hold = (
-        "Modes that keep siblings lose no acknowledged addition under any fault; strict quorums"
-        " that overlap (R + W > N) never show a stale value."
+        "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
+        " R + W > N are never stale."
     )
     meets = (SIBLINGS, HINT, UNMET)
     predicted = (
@@ -95,7 +95,7 @@ class Matrix(Experiment):
     safety = (nothing_lost,)
 
     def __init__(self, faults: Sequence[str] = FAULTS) -> None:
-        """Say under which of `FAULTS`, beside none; under all if not given."""
+        """Choose among `FAULTS`; the calm trial always runs."""
         self._faults = tuple(fault for fault in FAULTS if fault in faults)
 
     @property

@@ -159,7 +159,7 @@ class Pbs(Experiment):
 
 
 def _delays(links: Sequence[Link]) -> dict[Link, list[Toxic]]:
-    """10 to 200 ms, evenly, so that most of what may happen does."""
+    """Delays spread evenly from 10 to 200 ms, so that many orders of arrival occur."""
     step_ms = 200 / len(links)
     return {
         link: [latency(Stream.UPSTREAM, round(step_ms * number), JITTER_MS)]

@@ -201,7 +201,7 @@ def _table(tried: Iterable[Tried]) -> Table:
 
 
 def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLinearizable) -> Lanes:
-    """The proof, among what else was asked of that key meanwhile."""
+    """The requests of the proof, among the others for that key."""
     own = [op for op in tried.operations if op.place == place]
     proof = sorted(
         (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")
@@ -219,7 +219,7 @@ def _drawn(trial: Trial, tried: Tried, place: tuple[str, str], clearest: NotLine
 
 
 def _why(proof: Sequence[Operation]) -> str:
-    """How it came about, if it is what was to be shown: the write was still under way."""
+    """Explains the proof: the write was either acknowledged or still under way."""
     write = max((op for op in proof if op.is_write), key=attrgetter("invoked_s"), default=None)
     reads = [op for op in proof if not op.is_write]
     if write is None or not reads:

@@ -51,8 +51,8 @@ class ReadRepair(Experiment):
         " anti-entropy."
     )
     faults = (
-        "A node is killed while clients write, and comes back. Hints and anti-entropy are switched"
-        " off, so that only reads can bring it what it missed. Then each key is read once."
+        "A node is killed while clients write, and comes back. Hints and anti-entropy are off, so"
+        " only reads can repair it. Then each key is read once."
     )
     must_hold = "All replicas are equal after the reads, and nothing acknowledged is lost."
     predicted = "Three in five of the keys that were written have a replica on the dead node."

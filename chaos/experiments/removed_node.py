@@ -29,7 +29,7 @@ REMOVED: Final = "a removed node stays removed"
 
 
 def stays_removed(trial: Trial) -> RuleOutcome:
-    """No node takes it for a member again."""
+    """No node lists the removed one as a member again."""
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
     return ruled(
         REMOVED,
@@ -46,7 +46,7 @@ def stays_removed(trial: Trial) -> RuleOutcome:
 
 @each_trial
 def what_nodes_think(trial: Trial) -> Findings:
-    """Whom they take for a member when the other node has been back for a while."""
+    """How many nodes list the removed one, some time after the absent node is back."""
     back = trial.head.figures.get(BACK, 0.0)
     return Findings(
         observed=f"{WATCHED_S:g} s after the other node was back, {back:.0f} nodes listed the"
@@ -102,7 +102,7 @@ class RemovedNode(Experiment):
 
 
 async def _watch(stage: Stage, gone: str) -> None:
-    """See whether nodes that know of a removal forget it; gossip tells them what others know."""
+    """Count the nodes that learn of the removal and then lose it again through gossip."""
     until_s = stage.clock_s() + WATCHED_S
     knows, forgot = set[str](), 0
     while stage.clock_s() < until_s:
@@ -110,14 +110,14 @@ async def _watch(stage: Stage, gone: str) -> None:
             try:
                 members = await stage.lab.observer.members(node)
             except DynamoError:
-                continue  # a busy machine; or it crashed, and that is seen
+                continue  # a busy machine, or a crash that another rule reports
             if gone not in members:
                 knows.add(node)
             elif node in knows:
                 knows.remove(node)
                 forgot += 1
         await asyncio.sleep(_LOOK_S)
-    # Gossip may undo and redo it between two looks, or while the other node is still starting.
+    # Gossip may undo and redo it between two polls, or while the other node is still starting.
     logged = sum(_revivals(stage.lab.nodes[node].log_path, gone) for node in stage.serving)
     stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving) - len(knows)}
 

@@ -23,8 +23,8 @@ class ReplacedNode(Experiment):
     name = "replaced-node"
     title = "A dead machine is replaced under load"
     hypothesis = (
-        "A new node takes the places of a dead one, and copies its keys from the replicas that are"
-        " left. Its empty disk hides no value from a reader meanwhile."
+        "A new node takes over the partitions of a dead one, and copies their keys from the"
+        " remaining replicas. Meanwhile its empty disk hides no value from a reader."
     )
     faults = (
         "A machine is lost for good, with its disk. When all have noticed that, an operator"

@@ -279,13 +279,13 @@ def _story(
 
 
 def _read_of(operations: Iterable[Operation], write: Operation) -> Operation | None:
-    """What its client asked before a write."""
+    """The client's request before a write."""
     before = [op for op in operations if op.client == write.client and op.index < write.index]
     return before[-1] if before else None
 
 
 def _misses(operation: Operation, one: Overwritten) -> bool:
-    """Whether it is a later read on the side of who added the element, and does not show it."""
+    """Whether it is a later read on the writer's side that lacks the element."""
     return (
         not operation.is_write
         and operation.side == one.write.side

@@ -62,7 +62,7 @@ def load_of(trial: Trial) -> tuple[Operation, ...]:
 
 
 def fault_spans(trial: Trial) -> tuple[Window, ...]:
-    """When anything was broken; what overlaps is one."""
+    """When any fault was in force; overlapping ones are merged."""
     end_s = until_s(trial)
     return tuple(merged(extent(fault, end_s) for fault in trial.head.faults))
 
@@ -135,6 +135,6 @@ def modes_of(trial: Trial) -> tuple[str, ...]:
 
 
 def quantile(values: Sequence[float], share: float) -> float | None:
-    """The value below which so large a share of them lies."""
+    """One of the values, by the nearest rank; None if there are none."""
     ranked = sorted(values)
     return ranked[min(len(ranked) - 1, int(share * len(ranked)))] if ranked else None

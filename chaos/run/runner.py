@@ -53,7 +53,7 @@ _T = TypeVar("_T")
 
 
 class Progress(Protocol):
-    """Told how a run gets on."""
+    """Takes progress messages."""
 
     def begin(self, plan: TrialPlan) -> None:
         """A trial begins."""
@@ -212,7 +212,7 @@ async def _perform(order: Order, plan: TrialPlan, api: Api, progress: Progress) 
 
 
 def _settings(plan: TrialPlan) -> dict[str, object]:
-    """What nodes were told; their bucket types are those of the modes."""
+    """The nodes' settings, without the bucket types."""
     told = {**lab.CLUSTER, **lab.NODE, **plan.cluster, **plan.node, **plan.own}
     return {name: value for name, value in told.items() if name != "bucket_types"}
 
@@ -275,10 +275,10 @@ def _dead(nodes: Mapping[str, NodeProcess]) -> list[str]:
 
 
 async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
-    """Take the sample that says what became of hints; whoever serves has to be in it.
+    """Take the final sample, which must include every serving node: it has the sums of hints.
 
     Raises:
-        ClusterError: one does not answer.
+        ClusterError: a node does not answer.
     """
 
     async def shows_all() -> bool:

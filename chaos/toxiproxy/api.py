@@ -116,7 +116,7 @@ class Api:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     async def version(self) -> str:
-        """What it says of itself; `git` if it was built by `go install`."""
+        """The server's version; `git` if it was built by `go install`."""
         return _decoded(await self._get("/version"), _VersionJson).version
 
     async def proxies(self) -> dict[str, ProxyState]:
@@ -193,7 +193,7 @@ class Api:
 
     @property
     def _options(self) -> dict[str, object]:
-        """What `requests` is told: so that no thread hangs, and no proxy is asked."""
+        """Options for `requests`: a timeout, and no HTTP proxy."""
         return {"timeout": self._call_s_max, "proxies": {"http": None, "all": None}}
 
     async def _call(self, what: str, call: Callable[[], _Response]) -> bytes:
@@ -280,7 +280,7 @@ def _decoded(content: bytes, kind: type[_T]) -> _T:
 
 
 def _words(error: Exception) -> str:
-    """What the server said, out of an exception that holds the body of its reply."""
+    """The server's message, from an exception that holds the body of its reply."""
     body = error.args[0] if error.args else b""
     return body.decode(errors="replace").strip() if isinstance(body, bytes) else str(body)
 

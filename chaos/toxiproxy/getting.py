@@ -117,7 +117,7 @@ def cached_path(environment: Mapping[str, str] = os.environ) -> Path:
 
 
 async def find(environment: Mapping[str, str] = os.environ) -> Found | None:
-    """A server that is there; None if there is none.
+    """Find an installed or running server; None if there is none.
 
     Raises:
         ServerMissing: `$TOXIPROXY_BIN` names something that cannot be run.

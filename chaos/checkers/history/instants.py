@@ -25,14 +25,14 @@ class Clock(enum.StrEnum):
 
 
 class Instant(NamedTuple):
-    """A time."""
+    """A time in seconds, and its kind of clock."""
 
     at_s: float
     clock: Clock
 
 
 def instant(value: object) -> Instant | None:
-    """The time that somebody wrote down; None if it is none, or in milliseconds or less."""
+    """Parse a time in seconds or ISO 8601; None for anything else, milliseconds included."""
     if isinstance(value, str):
         if found := _ISO_8601.fullmatch(value.strip()):
             return _date(found)
@@ -47,7 +47,7 @@ def instant(value: object) -> Instant | None:
 
 
 def _date(found: re.Match[str]) -> Instant | None:
-    """Checkers have no `datetime`, because it has a clock."""
+    """Parsed by hand: checkers may not import `datetime`, which can read the clock."""
     year, month, day, hour, minute, second = (int(part) for part in found.groups()[:6])
     fraction, utc, sign, hours, minutes = found.groups()[6:]
     if not (year and 1 <= month <= 12 and 1 <= day <= calendar.monthrange(year, month)[1]):

@@ -21,7 +21,7 @@ from chaos.model.recording import Trial, TrialHead
 
 
 class Rule(enum.StrEnum):
-    """What may be expected of a store, in the order in which it is told."""
+    """The rules, in the order of the output."""
 
     WRITTEN = "reads show only what was written"
     KEPT = "no acknowledged write is lost"

@@ -11,11 +11,11 @@ from chaos.model.recording import Operation, Outcome
 
 
 class Pasts:
-    """The pasts of all clients together.
+    """The session guarantees of all clients.
 
     Attributes:
-        reads: how many could have broken each guarantee, as their client had a past on the key.
-        broken: those that did.
+        reads: for each guarantee, the reads whose client had used the key before.
+        broken: those that violated it.
     """
 
     def __init__(self, history: History) -> None:

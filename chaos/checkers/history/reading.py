@@ -56,14 +56,14 @@ class History:
 
     @property
     def modes(self) -> tuple[Mode, ...]:
-        """What checkers are to know of the store. They take objects without a mode for siblings."""
+        """The modes to give the checkers; without one, they assume siblings."""
         return () if self.keeps_siblings else (ONE_VALUE,)
 
     def operation(self, index: int) -> Operation:
         return self.operations[index - 1]
 
     def place(self, index: int) -> str:
-        """Where the operation of that index is found."""
+        """An operation's position in the file."""
         return self.places[index - 1]
 
 

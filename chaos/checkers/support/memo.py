@@ -15,7 +15,7 @@ _KEPT = 8
 
 
 class _Same(Generic[_Of]):
-    """Equal to what holds the same object."""
+    """Wraps an object so that it compares and hashes by identity."""
 
     def __init__(self, it: _Of) -> None:
         self.it = it
@@ -30,7 +30,7 @@ class _Same(Generic[_Of]):
 def kept(
     function: Callable[Concatenate[_Of, _Options], _Result],
 ) -> Callable[Concatenate[_Of, _Options], _Result]:
-    """Compute it once for each of the last few objects and options."""
+    """Cache the results for the last few objects and options."""
 
     @lru_cache(maxsize=_KEPT)
     def computed(same: _Same[_Of], *args: Hashable, **options: Hashable) -> _Result:

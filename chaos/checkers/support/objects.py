@@ -43,7 +43,7 @@ class Ending:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing can change it any more."""
+        """Whether all primaries were dumped and equal, and no hint was left."""
         return self.is_equal and not self.is_hinted and not self.missing
 
     @property

@@ -80,9 +80,9 @@ def _clients(faults: Sequence[Fault], nodes: Sequence[str]) -> tuple[str, ...]:
 
 
 def _pairs(fault: Fault) -> frozenset[tuple[str, str]]:
-    """The links that it concerned: who asks, and who answers.
+    """The links that a fault hit, as pairs of requester and replier.
 
-    A way of bytes, `n1->n2`, is a part of two links: n1's requests, and its replies to n2's.
+    The way `n1->n2` is part of two links: n1's requests, and its replies to n2's.
     """
     found = [one for target in fault.targets if (one := _DIRECTED.fullmatch(target))]
     ways = [

@@ -55,7 +55,7 @@ _PALETTE = ListedColormap([_COLOURS[fate] for fate in _FATES])
 
 
 def operations(trial: Trial, notes: Notes) -> Chart | None:
-    """None if nothing was asked."""
+    """None if no request was sent."""
     load = load_of(trial)
     if not load:
         return None
@@ -77,7 +77,7 @@ def operations(trial: Trial, notes: Notes) -> Chart | None:
 
 
 def fate_of(operation: Operation, notes: Notes) -> Fate:
-    """What the outcome and the checkers' notes make of it."""
+    """A request's outcome, or that it was stale or lost."""
     if notes.lost and operation.index in notes.lost:
         return Fate.LOST
     if notes.stale and operation.index in notes.stale:
