@@ -116,11 +116,11 @@ def tables(found: Sequence[Cost]) -> tuple[Table, ...]:
         ),
         _table(
             found,
-            "Lost additions, % of those acknowledged",
+            "Lost additions, of those acknowledged",
             "Elements added to a set by reading it and writing the union, acknowledged, and not in"
             " the set at the end of the trial. With siblings both of two concurrent sets are kept;"
             " the last write drops one of them, also where two clients merely race.",
-            lambda cost: f"{cost.lost_percent:.1f} of {cost.added}" if cost.added else "none added",
+            lambda cost: f"{cost.lost_percent:.1f} % of {cost.added}" if cost.added else "-",
         ),
     )
 

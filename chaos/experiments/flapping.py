@@ -25,6 +25,7 @@ MODES = (Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True))
 FLAPPING_S = 15.0
 LEAST_S, MOST_S = 1.0, 2.0
 AFTER_S = 6.0
+_CHANGE_S: Final = 0.4  # for the proxies, to make a cut and to heal it
 
 _DIALLED_S: Final = 1.0
 """The longest pause between dials. Until then a node may be up and yet not connected."""
@@ -61,7 +62,7 @@ def no_storm(trial: Trial) -> Findings:
     rule = stated(
         CALM,
         trial,
-        f"{counted(cuts, 'cut')} of {counted(links, 'link')} each caused {said}",
+        f"{counted(cuts, 'cut')}, each of {counted(links, 'link')}, caused {said}",
         holds=all(count <= most for count, most in counts.values()),
         unknown="" if dials and changes else "the nodes counted no dials or no suspicions",
     )
@@ -84,7 +85,7 @@ def no_storm(trial: Trial) -> Findings:
 def by_phase(trials: Sequence[Trial]) -> Findings:
     """The requests that were answered during the cuts, between them, and afterwards."""
     table = Table.of(
-        "Requests answered, %",
+        "Requests answered",
         "By when they were sent. A cut that is too short to be detected costs more than a long one:"
         " requests wait for answers that do not come.",
         (
@@ -115,7 +116,7 @@ def _phases(trial: Trial) -> dict[str, list[Window]]:
 
 def _answered(trial: Trial, mode: Mode, windows: Iterable[Window]) -> str:
     asked = [op for window in windows for op in window.of(trial) if op.mode == mode.name]
-    return f"{percent_ok(asked):.0f} of {len(asked)}" if asked else ""
+    return f"{percent_ok(asked):.0f} % of {len(asked)}" if asked else ""
 
 
 def _flaps(kind: CutKind, rng: Random) -> Iterator[Scheduled]:
@@ -123,7 +124,7 @@ def _flaps(kind: CutKind, rng: Random) -> Iterator[Scheduled]:
     while at_s < FLAPPING_S:
         lasts_s = rng.uniform(LEAST_S, MOST_S)
         yield Scheduled(fault=Cut(ways=HALVES, kind=kind, said=SPLIT), at_s=at_s, lasts_s=lasts_s)
-        at_s += lasts_s + rng.uniform(LEAST_S, MOST_S)
+        at_s += _CHANGE_S + lasts_s + rng.uniform(LEAST_S, MOST_S)
 
 
 class Flapping(Experiment):

@@ -51,14 +51,14 @@ def by_coordinator(trial: Trial, action: str) -> Table:
 def stale_table(trials: Sequence[Trial]) -> Table:
     """How many percent of the reads on each side were stale once the split was detected."""
     shares = {
-        (trial.name, *group): f"{one.percent:.1f} of {one.reads}"
+        (trial.name, *group): f"{one.percent:.1f} % of {one.reads}"
         for trial in trials
         for group, one in by_mode_and_side(_seen(trial)).items()
     }
     columns = [(trial.name, side) for trial in trials for side in trial.head.sides]
     modes = dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
     return Table(
-        title="Stale reads during the split, %",
+        title="Stale reads during the split",
         said="Of the reads that were answered once the split was detected. A read is stale if it"
         " misses a write that was acknowledged before, on any side.",
         columns=("mode", *(f"{side} ({trial})" for trial, side in columns)),

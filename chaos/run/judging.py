@@ -183,7 +183,7 @@ def _as_predicted(
         if not row.holds
     ]
     count = len(figures) + len(rows)
-    said = "; ".join(missed) or f"all {count} compared figures are within their tolerance"
+    said = "; ".join(missed) or f"{counted(count, 'figure')} compared, none beyond its tolerance"
     verdict = Verdict.FAIL if missed else Verdict.PASS
     return RuleOutcome(rule=AS_PREDICTED, trial=trial, verdict=verdict, said=said)
 

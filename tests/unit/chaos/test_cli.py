@@ -286,7 +286,7 @@ def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
     [
         (KeyboardInterrupt(), "interrupted: there is no verdict"),
         (asyncio.CancelledError(), "interrupted: there is no verdict"),
-        (KeyError("a bug"), "this is a fault of the lab's own: there is no verdict"),
+        (KeyError("a bug"), "this is a bug in the lab: there is no verdict"),
     ],
 )
 def test_what_ends_without_a_verdict_has_not_the_status_of_one(

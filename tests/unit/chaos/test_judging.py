@@ -211,7 +211,7 @@ def test_predictions_that_came_true_are_counted() -> None:
     judgement = judged(healthy(), figures=[figure(97.0)], rows=[row(43.0), row(37.0)])
     outcome = of_rule(judgement, AS_PREDICTED)
     assert outcome.verdict is PASS
-    assert outcome.said == "all 3 compared figures are within their tolerance"
+    assert outcome.said == "3 figures compared, none beyond its tolerance"
 
 
 @pytest.mark.parametrize(

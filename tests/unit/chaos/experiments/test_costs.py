@@ -149,7 +149,7 @@ def test_tables_have_a_row_for_each_mode_and_a_column_for_each_fault() -> None:
     assert unanswered.columns == ("mode", NO_FAULT, "split")
     assert unanswered.rows == (("strict 2/2", "0.0", "50.0"), ("strict 2/2 lww", "0.0", "10.0"))
     assert stale.rows[1] == ("strict 2/2 lww", "0.0", "30.0")
-    assert lost.rows[1] == ("strict 2/2 lww", "5.0 of 20", "50.0 of 20")
+    assert lost.rows[1] == ("strict 2/2 lww", "5.0 % of 20", "50.0 % of 20")
 
 
 def test_the_matrix_is_every_mode_under_every_fault() -> None:

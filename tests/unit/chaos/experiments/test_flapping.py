@@ -82,4 +82,4 @@ def test_requests_that_fail_after_the_last_cut_are_not_as_predicted() -> None:
 
 def test_requests_are_told_apart_by_when_they_were_sent() -> None:
     [table] = concluded(peer_dials_total=3.0).tables
-    assert table.rows[0] == ("drop", "strict 2/2", "100 of 4", "100 of 1", "100 of 1")
+    assert table.rows[0] == ("drop", "strict 2/2", "100 % of 4", "100 % of 1", "100 % of 1")

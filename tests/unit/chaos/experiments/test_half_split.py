@@ -34,7 +34,7 @@ def test_what_the_ring_foretells_passes(mode: Mode, b_percent: int) -> None:
     verdict, said = verdict_on_predictions(cut(mode, a_percent=100, b_percent=b_percent))
     assert (verdict, said) == (
         Verdict.PASS,
-        "all 2 compared figures are within their tolerance",
+        "2 figures compared, none beyond its tolerance",
     )
 
 

@@ -40,7 +40,7 @@ def test_stale_reads_are_counted_on_the_side_that_saw_them() -> None:
         "faults": (fault("cut", 10.0, 20.0, "n1->n3"),),
         "marks": marks(settled=12.0),
     }
-    assert stale_table([told.trial()]).rows == (("strict 2/2", "100.0 of 1"),)
+    assert stale_table([told.trial()]).rows == (("strict 2/2", "100.0 % of 1"),)
 
 
 @pytest.mark.parametrize(("changed", "a_minute"), [(0.0, 0.0), (5.0, 10.0)])
