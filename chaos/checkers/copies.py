@@ -43,7 +43,7 @@ def kept_in_move(trial: Trial) -> RuleOutcome:
     for one in later:
         if _most(one, trial) < len(holders := before[one.place].holders):
             said = f"{at(one.place)} was on {listed(holders)} before the move, but {_found(one)}"
-            breaches.setdefault(one.place, Breach(said, place=one.place))
+            breaches.setdefault(one.place, Breach(said, place=one.place, at_s=one.from_s))
     keys = counted(len({one.place for one in later}), "sampled key")
     return ruled(
         KEPT_IN_MOVE,

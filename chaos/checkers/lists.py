@@ -37,7 +37,9 @@ def _breaches(keys: KeyList, objects: Sequence[ObjectHistory]) -> Iterator[Breac
         which = f"the list that {keys.node} was asked for at {keys.invoked_s:.3f} s"
         why = f", although {told(write)} had been acknowledged" if write else ""
         evidence = (write.index,) if write else ()
-        return Breach(f"{which} {said}{why}", evidence, (keys.bucket, key), keys.node)
+        return Breach(
+            f"{which} {said}{why}", evidence, (keys.bucket, key), keys.node, at_s=keys.invoked_s
+        )
 
     times = Counter(keys.keys)
     for one in (one for one in objects if one.place[0] == keys.bucket):

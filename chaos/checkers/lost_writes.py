@@ -37,7 +37,7 @@ def check(trial: Trial) -> RuleOutcome:
         kept=kept,
         broken=f"of {counted(acked, 'acknowledged write')} lost",
         breaches=[
-            Breach(f"{told(write)} is on no primary in the end", (write.index,))
+            Breach(f"{told(write)} was not replaced, and no primary has it", (write.index,))
             for one in judged
             for write in _lost(one)
         ],

@@ -38,6 +38,7 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True):
         place: bucket and key; those of the last request if not given.
         node: where it was found, if not in an answer.
         read: the read that shows it, given whole because `Trial.last_reads` are numbered apart.
+        at_s: when it was found, if by no request of the history and before the end.
     """
 
     said: str
@@ -45,6 +46,7 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True):
     place: tuple[str, str] | None = None
     node: str = ""
     read: Operation | None = None
+    at_s: float | None = None
 
 
 class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):

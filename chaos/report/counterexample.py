@@ -5,6 +5,7 @@ faults in force, and what each node held in the end. Together they point at a pa
 write that is on every replica and was missed was read wrongly, one that is on none was lost.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ from chaos.checkers.support.messages import at, counted, listed, told
 from chaos.checkers.support.spans import extent
 from chaos.model.findings import Breach, Judgement, RuleOutcome, deciding
 from chaos.model.recording import Action, Operation, Outcome, Recording, Trial
+from chaos.model.windows import Window
 from chaos.report.words import short
 
 _NEIGHBOURS: Final = 2
@@ -80,7 +82,7 @@ class _Case:
     Attributes:
         named: the requests that the rule names, in the order in which they were sent.
         history: all requests for the key.
-        last: the last of `named`; if there is none, the key's last acknowledged write.
+        last: the request that shows the breach, if it was not found otherwise.
     """
 
     def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
@@ -90,7 +92,7 @@ class _Case:
         self.place = self.breach.place or self.named[-1].place
         self.history = [one for one in trial.operations if one.place == self.place]
         self.acked = [one for one in self.history if one.is_write and one.outcome is Outcome.OK]
-        self.last = next(reversed(self.named or self.acked), None)
+        self.last = self.named[-1] if self.named and self.breach.at_s is None else None
 
     def _requests(self, breach: Breach) -> list[Operation]:
         named = [self._by_index[index] for index in breach.operations]
@@ -100,8 +102,8 @@ class _Case:
     def told(self, outcome: RuleOutcome) -> Counterexample:
         facts = {
             "key": self._key(),
-            "node": self.breach.node,
-            **(self._around(self.last) if self.last else {}),
+            "node": self.breach.node or (f"{self.last.node} was asked" if self.last else ""),
+            **self._around(),
             "held in the end": self._held(),
             "all cases": self._all_cases(),
         }
@@ -124,25 +126,23 @@ class _Case:
         ]
         return ", ".join(said)
 
-    def _around(self, last: Operation) -> dict[str, str]:
-        before = [one for one in self.acked if one.returned_s < last.invoked_s]
-        missed = [one for one in before if one in self.named] or before
-        facts = {
-            "node": self.breach.node or f"{last.node} was asked",
-            "request": told(last),
-            "answer": self._answer(last),
-            "acknowledged before": "nothing",
-            "the cluster then": self._cluster(last),
-        }
-        if missed:
-            write = missed[-1]
-            earlier = _duration(last.invoked_s - write.returned_s)
+    def _around(self) -> dict[str, str]:
+        last, found_s, end_s = self.last, self.breach.at_s, self.trial.head.duration_s
+        then = Window(found_s or end_s, found_s or end_s) if last is None else _span(last)
+        facts = {"request": told(last), "answer": self._answer(last)} if last else {}
+        before = [one for one in self.acked if one.returned_s < then.from_s]
+        write = next(reversed([one for one in before if one in self.named] or before), None)
+        facts["acknowledged before"] = "nothing"
+        if write:
+            earlier = _duration(then.from_s - write.returned_s)
             facts["acknowledged before"] = f"{told(write)}, {earlier} earlier"
-            if write in self.named:
-                facts["the cluster at that write"] = self._cluster(write)
+        if write and (write in self.named or last is None):
+            facts["the cluster at that write"] = self._cluster(_span(write))
+        if last or found_s:
+            facts["the cluster then"] = self._cluster(then)
         # What a write left behind shows only in the end.
-        until_s = self.trial.head.duration_s if last.is_write else last.returned_s
-        from_s = (self.named or [last])[0].invoked_s
+        until_s = end_s if last and last.is_write else then.until_s
+        from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
         work = {name: rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()}
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
         facts["background work"] = done and f"of all keys, {from_s:.1f} to {until_s:.1f} s: {done}"
@@ -165,26 +165,23 @@ class _Case:
         ]
         return listed(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
 
-    def _cluster(self, one: Operation) -> str:
-        """The faults in force during a request, and the nearest before and after it."""
-        head = self.trial.head
-        active = [
-            fault.said
-            for fault in head.faults
-            if fault.began.from_s <= one.returned_s and extent(fault).until_s >= one.invoked_s
-        ]
+    def _cluster(self, then: Window) -> str:
+        """The faults in force when a request was sent, and the nearest changes around it."""
+        active = [one.said for one in self.trial.head.faults if extent(one).holds(then.from_s)]
         said = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
-        ordered_s, moved_s = head.mark_s("ordered"), head.mark_s("moved") or head.duration_s
-        if ordered_s is not None and ordered_s <= one.returned_s <= moved_s:
+        if self._is_moving(then.until_s):
             said.append("Partitions were moving.")
         changes = self._changes()
-        if earlier := [event for event in changes if event.at_s < one.invoked_s]:
-            ago = _duration(one.invoked_s - earlier[-1].at_s)
-            said.append(f"{ago} before the request: {earlier[-1].said}.")
-        if later := [event for event in changes if event.at_s > one.returned_s]:
-            ahead = _duration(later[0].at_s - one.returned_s)
-            said.append(f"{ahead} after the answer: {later[0].said}.")
+        said += [f"During the request: {one.said}." for one in changes if then.holds(one.at_s)]
+        if earlier := [one for one in changes if one.at_s < then.from_s]:
+            said.append(f"{_duration(then.from_s - earlier[-1].at_s)} earlier: {earlier[-1].said}.")
+        if later := [one for one in changes if one.at_s >= then.until_s]:
+            said.append(f"{_duration(later[0].at_s - then.until_s)} later: {later[0].said}.")
         return " ".join(said)
+
+    def _is_moving(self, at_s: float) -> bool:
+        ordered_s, moved_s = map(self.trial.head.mark_s, ("ordered", "moved"))
+        return ordered_s is not None and ordered_s <= at_s <= (moved_s or math.inf)
 
     def _changes(self) -> list[Event]:
         """When faults began and ended, and when the members changed."""
@@ -217,7 +214,9 @@ class _Case:
 
     def _all_cases(self) -> str:
         """What the breaches have in common, which tells one cause from another."""
-        last = [named[-1] for breach in self.breaches if (named := self._requests(breach))]
+        last = [
+            named[-1] for one in self.breaches if not one.at_s and (named := self._requests(one))
+        ]
         places = {one.place for one in last} | {one.place for one in self.breaches if one.place}
         said = [f"{len(self.breaches)} in this trial, on {counted(len(places), 'key')}"]
         if last:
@@ -227,9 +226,25 @@ class _Case:
                 f"in mode {listed(sorted({one.mode for one in last}))}",
                 f"through {' '.join(sorted({one.node for one in last}))}",
             ]
+            if moving := sum(self._is_moving(one.returned_s) for one in last):
+                said.append(f"{moving} of them while partitions were moving")
+            said += self._until_fault(last)
         if nodes := sorted({one.node for one in self.breaches if one.node}):
             said.append(f"found on {' '.join(nodes)}")
         return ", ".join(said) if len(self.breaches) > 1 else ""
+
+    def _until_fault(self, writes: Sequence[Operation]) -> list[str]:
+        """How long before the next fault these writes were answered, if all are writes."""
+        begun_s = sorted(fault.began.from_s for fault in self.trial.head.faults)
+        gaps_s = [
+            max(0.0, later_s[0] - one.returned_s)
+            for one in writes
+            if one.is_write and (later_s := [at_s for at_s in begun_s if at_s > one.invoked_s])
+        ]
+        if len(gaps_s) < len(writes):
+            return []
+        least, most = _duration(min(gaps_s)), _duration(max(gaps_s))
+        return [f"answered {least} to {most} before the next fault began"]
 
     def _events(self) -> Iterator[Event]:
         anchors = self.named or self.acked[-1:]
@@ -241,10 +256,18 @@ class _Case:
             replacing = "" if one.based_on is None else f" with the context of #{one.based_on}"
             said = f"{told(one, timed=False)}{replacing}: {self._answer(one)}"
             yield Event(one.invoked_s, "breach" if one in self.named else "request", said)
+        moments_s = [one.invoked_s for one in anchors]
+        if self.breach.at_s is not None:
+            moments_s.append(self.breach.at_s)
+            yield Event(self.breach.at_s, "breach", self.breach.said)
         yield from sorted(
             self._changes(),
-            key=lambda event: min((abs(event.at_s - one.invoked_s) for one in anchors), default=0),
+            key=lambda event: min((abs(event.at_s - at_s) for at_s in moments_s), default=0),
         )[:_CHANGES_MAX]
+
+
+def _span(request: Operation) -> Window:
+    return Window(request.invoked_s, request.returned_s)
 
 
 def _duration(seconds: float) -> str:

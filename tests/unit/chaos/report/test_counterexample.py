@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from chaos.checkers import convergence, lost_writes, overlap
+from chaos.checkers.support.messages import Breach, ruled
 from chaos.model.findings import Findings, RuleOutcome, Verdict, verdict_on
 from chaos.model.recording import HeldValue
 from chaos.report.counterexample import counterexamples
@@ -51,10 +52,29 @@ def test_a_lost_write_is_told_with_the_crash_that_followed_it():
     told = Told(head={"faults": tuple(fault("kill", 2.107, 4.0, n) for n in ("n1", "n2", "n3"))})
     told.write("x", at=(2.0, 2.1))
     [one] = counterexamples(*judged(told, lost_writes.check))
-    assert "7 ms after the answer: kill of n1; kill of n2; kill of n3" in "".join(
-        one.facts.values()
-    )
+    assert "7 ms later: kill of n1; kill of n2; kill of n3" in "".join(one.facts.values())
     assert one.facts["held in the end"] == "n1 n2 n3: nothing"
+
+
+def test_a_crash_in_the_middle_of_a_request_was_not_in_force_when_it_was_sent():
+    told = Told(head={"faults": (fault("kill", 2.05, 4.0, "n1"),)})
+    told.write("x", at=(2.0, 2.1))
+    told.write("y", key="other", at=(1.9, 2.0))
+    [one] = counterexamples(*judged(told, lost_writes.check))
+    assert one.facts["the cluster then"].startswith("No fault was in force. During the request")
+    assert "0 ms to 50 ms before the next fault" in one.facts["all cases"]
+
+
+def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
+    def found_in_the_move(trial):
+        breach = Breach("a copy is gone", place=("b", "k62"), node="n3", at_s=5.0)
+        return ruled("copies stay", trial, kept="", breaches=[breach])
+
+    [one] = counterexamples(*judged(stale_read(), found_in_the_move))
+    assert "request" not in one.facts
+    assert "#0" in one.facts["acknowledged before"]
+    assert "pause of n2. Partitions were moving" in one.facts["the cluster then"]
+    assert (5.0, "breach", "a copy is gone") in one.events
 
 
 def test_replicas_that_differ_name_the_odd_node_and_what_differs():
