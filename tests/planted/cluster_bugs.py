@@ -78,14 +78,14 @@ def knows_nothing_after_a_restart() -> Iterator[None]:
     """A replica answers "I hold nothing" until its log is replayed (Riak: vnodes that start)."""
 
     def wrong(right: Wrong) -> Wrong:
-        def get(replica: Replica, key: bytes, hint_for: object) -> bytes:
+        def get(replica: Replica, key: bytes, *how: object) -> bytes:
             now_s = time.monotonic()
             since_s = replica.__dict__.setdefault("_first_asked_s", now_s)
-            return MISSING if now_s - since_s < FORGETFUL_S else right(replica, key, hint_for)
+            return MISSING if now_s - since_s < FORGETFUL_S else right(replica, key, *how)
 
         return get
 
-    with replaced(Replica, "_state", wrong):
+    with replaced(Replica, "_held", wrong):
         yield
 
 
@@ -254,12 +254,12 @@ def denies_one_key_in_20() -> Iterator[None]:
     """A filter says of some keys that they are not there (RocksDB, Cassandra: bloom filters)."""
 
     def wrong(right: Wrong) -> Wrong:
-        def get(replica: Replica, key: bytes, hint_for: object) -> bytes:
-            return MISSING if crc32(key) % DENIED == 0 else right(replica, key, hint_for)
+        def get(replica: Replica, key: bytes, *how: object) -> bytes:
+            return MISSING if crc32(key) % DENIED == 0 else right(replica, key, *how)
 
         return get
 
-    with replaced(Replica, "_state", wrong):
+    with replaced(Replica, "_held", wrong):
         yield
 
 
