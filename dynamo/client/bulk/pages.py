@@ -132,10 +132,11 @@ class Pages(Generic[_Given, _Done]):
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._alone(page.pop())
         left_s, endpoints = self._timeout_s, self._shared.endpoints
+        at_once = KEYS_MAX
         while page:
-            began_s = time.monotonic()
+            asked, began_s = page[:at_once], time.monotonic()
             try:
-                results = await self._exchange(page, left_s)
+                results = await self._exchange(asked, left_s)
             except DynamoError as error:
                 is_wrong = isinstance(error, Refused) and not isinstance(error, RateLimited)
                 if is_wrong and not self._is_begun:
@@ -147,18 +148,18 @@ class Pages(Generic[_Given, _Done]):
             self._is_begun = True
             left_s, endpoints = left_s - (time.monotonic() - began_s), endpoints - 1
             failed, left_out = [], []
-            for entry, result in zip(page, results, strict=True):
+            for entry, result in zip(asked, results, strict=True):
                 if result.status == 503 and result.definite and endpoints > 0 and left_s > 0:
                     failed.append(entry)
                 elif result.status == 413 and self._is_read:
                     left_out.append(entry)
                 else:
                     yield entry, self._decoded(result)
-            if len(left_out) == len(page):
+            if len(left_out) == len(asked):
                 yield await self._alone(left_out.pop(0))
-            if left_out:  # the rest of the answer has its own time
-                left_s = self._timeout_s
-            page = failed + left_out
+            page = failed + left_out + page[at_once:]
+            if len(page) > len(failed):  # large values: ask for little more than has just fitted
+                left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
     def _decoded(self, result: Result) -> _Done | DynamoError:
         if result.error is not None:

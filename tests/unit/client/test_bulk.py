@@ -74,6 +74,14 @@ async def test_values_that_exceed_a_request_or_an_answer_take_further_ones():
     assert [len(one.value.body) for one in found] == [*sizes.values()]
 
 
+async def test_after_a_full_answer_few_keys_are_asked_for():
+    missing, left_out = {"status": 404}, {"status": 413, "error": "full", "definite": True}
+    script = answers(missing, *[left_out] * 6), answers(*[missing] * 2), answers(*[missing] * 4)
+    async with node(*script) as one, Client([one.url]) as client:
+        assert len(await client.bucket("b").get_many([*"abcdefg"])) == 7
+    assert [*map("".join, keys_sent(one))] == ["abcdefg", "bc", "defg"]
+
+
 async def test_a_wrong_key_or_value_hides_no_other_result():
     async with real() as client:
         bucket = client.bucket("b")
