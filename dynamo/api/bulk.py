@@ -236,11 +236,12 @@ async def _primaries_first(
 
     The reads first need a primary. Those that find none are made again without that need.
     """
-    results = [(done, False) for done in await run(items, replace(quorum, pr=quorum.pr or 1))]
+    first = replace(quorum, pr=1) if quorum.sloppy and not quorum.pr else quorum
+    results = [(done, False) for done in await run(items, first)]
     again = [
         place
         for place, (done, _) in enumerate(results)
-        if isinstance(done, QuorumError) and done.what == "PR" and not quorum.pr
+        if isinstance(done, QuorumError) and done.what == "PR" and first is not quorum
     ]
     if again:
         for place, done in zip(again, await run([items[p] for p in again], quorum), strict=True):

@@ -12,8 +12,10 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.ask import one_line
+from dynamo.commands.dump_requests import Progress
 from dynamo.commands.transfer.retries import patiently
 from dynamo.core.bulk import KEYS_MAX
+from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 
 LISTING_S: Final = 3600.0
@@ -25,6 +27,8 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient) -> int:
     for key in bucket.list_keys(timeout_s=LISTING_S, sloppy_quorum=False):
         spool.write(f"{name_bytes(key).hex()}\n".encode())
         count += 1
+        if not count % 100_000:
+            Progress.say(f"listing: {many(count, 'key')}")
     spool.seek(0)
     return count
 

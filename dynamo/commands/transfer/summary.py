@@ -37,6 +37,8 @@ class Summary:
                 if self.failed <= _NAMED_MAX:
                     key = one_line(entry.key.decode(errors="surrogateescape"))
                     doubt = "" if outcome.definite else "; it may be stored anyway"
+                    if len(entry.siblings) > 1:
+                        doubt = "; if only some of its siblings are stored, it needs --replace"
                     self._errors.append(f"line {entry.line}, key {key:.80}: {outcome}{doubt}")
                 continue
             self._counts[outcome] += 1
@@ -66,7 +68,7 @@ class Summary:
 
     def failure(self) -> str:
         """Why the import stopped."""
-        stopped = f"stopped, because {many(self.failed, 'key')} failed; run it again to go on"
+        stopped = f"{many(self.failed, 'key')} failed. Remove the cause, and run the import again."
         return "\n".join([stopped, *self._errors])
 
     def _where(self, outcome: Outcome) -> str:
