@@ -145,7 +145,7 @@ def _require_quorum(
     primaries = group.preference.primaries
     if len(confirmed) == len(primaries) >= group.quorum.n:
         return
-    tally = write_tally(group.quorum, group.preference.sets)
+    tally = write_tally(group.quorum, group.preference.sets, group.preference.machines)
     tally.asked_all(group.preference.slots)
     for node in primaries:
         (tally.stored if node in confirmed else tally.failed)(primary=True, place=node)

@@ -72,12 +72,11 @@ class Plans(Part):
             Overloaded: too many plans are being made.
         """
         survey = await self._surveys.take()
-        after = await self._planned(changes, survey)
-        plan = _id_of(changes, survey.placement, after)
-        self._plans[plan] = msgspec.json.encode(changes)
+        _, preview = await self._planned(changes, survey)
+        self._plans[preview.plan] = msgspec.json.encode(changes)
         if len(self._plans) > PLANS_MAX:
             del self._plans[next(iter(self._plans))]
-        return preview_of(plan, after, survey.told)
+        return preview
 
     async def commit(self, plan: str) -> Preview:
         """Begin a plan that any node has made.
@@ -88,11 +87,11 @@ class Plans(Part):
         """
         changes = await self._changes_of(plan)
         survey = await self._surveys.take()
-        after = await self._planned(changes, survey)
-        if _id_of(changes, survey.placement, after) != plan:
+        after, preview = await self._planned(changes, survey)
+        if preview.plan != plan:
             raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
-        await self._decide(survey.placement, in_waves(after, survey, self._wave_bytes_max))
-        return preview_of(plan, after, survey.told)
+        await self._decide(survey.placement, after)
+        return preview
 
     async def abort(self) -> MoveStatus:
         """Let the partitions that still move stay where they are. Returns the cluster afterwards.
@@ -108,14 +107,21 @@ class Plans(Part):
         await self._decide(survey.placement, transitions.given_up(survey.placement))
         return await self.status()
 
-    async def _planned(self, changes: Changes, survey: Survey) -> Placement:
+    async def _planned(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
+        """The placement in which the changes begin, and what they will do."""
+
+        def compute() -> tuple[Placement, Preview]:
+            after = planned(changes, survey)
+            preview = preview_of(_id_of(changes, survey.placement, after), after, survey.told)
+            return in_waves(after, survey, self._wave_bytes_max), preview
+
         if 0 in changes.weight.values():
             self._view.require_level(SEAT_LEVEL, "a weight of 0")
         if self._planning >= PLANNING_MAX:
             raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
         self._planning += 1
         try:
-            return await self._planner.run(lambda: planned(changes, survey))
+            return await self._planner.run(compute)
         finally:
             self._planning -= 1
 
