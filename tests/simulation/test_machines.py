@@ -86,7 +86,7 @@ def test_a_machine_that_lost_its_disk_is_refilled(lost):
 
 def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     async def scenario(world):
-        await asyncio.gather(world.start("n1"), world.start("n4"))
+        await asyncio.gather(*map(world.start, ["n1", "n4", "n2", "n5"]))
         await world.all_well()
         await world.start_all()
         for nodes in world.node("n1").view.placement.replicas:
