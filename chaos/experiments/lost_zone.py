@@ -37,7 +37,7 @@ class LostZone(Experiment):
             nodes=(*NODES, "n6"),
             own={node: {"zone": zone} for zone, nodes in ZONES.items() for node in nodes},
             sides={zone: nodes for zone, nodes in ZONES.items() if zone != dead},
-            load=in_each(MODES, Registers, 40, keys=100),
+            load=in_each(MODES, Registers, 30, keys=40),
             faults=(known(Killed(nodes=ZONES[dead]), 3),),
         )
         return (plan,)
