@@ -63,9 +63,8 @@ async def _count(
     stage: Stage, once: Sequence[Once], which: slice, *, but: Container[tuple[str, str]] = ()
 ) -> None:
     for each in once:
-        for key in each.acknowledged[which]:
-            if (each.bucket, key) not in but:
-                await stage.count_copies(each.mode, each.bucket, key)
+        keys = [key for key in each.acknowledged[which] if (each.bucket, key) not in but]
+        await asyncio.gather(*(stage.count_copies(each.mode, each.bucket, key) for key in keys))
 
 
 async def _break(
