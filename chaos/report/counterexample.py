@@ -169,12 +169,14 @@ class _Case:
         """The faults in force when a request was sent, and the nearest changes around it."""
         active = [one.said for one in self.trial.head.faults if extent(one).holds(then.from_s)]
         said = [f"In force: {'; '.join(active)}." if active else "No fault was in force."]
+        changes = self._changes()
+        if earlier := [one for one in changes if one.at_s < then.from_s]:
+            ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].said
+            is_told = set(what.split("; ")) == set(active)
+            said.append(f"That began {ago} earlier." if is_told else f"{ago} earlier: {what}.")
         if self._is_moving(then.until_s):
             said.append("Partitions were moving.")
-        changes = self._changes()
         said += [f"During the request: {one.said}." for one in changes if then.holds(one.at_s)]
-        if earlier := [one for one in changes if one.at_s < then.from_s]:
-            said.append(f"{_duration(then.from_s - earlier[-1].at_s)} earlier: {earlier[-1].said}.")
         if later := [one for one in changes if one.at_s >= then.until_s]:
             said.append(f"{_duration(later[0].at_s - then.until_s)} later: {later[0].said}.")
         return " ".join(said)

@@ -73,7 +73,8 @@ def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
     [one] = counterexamples(*judged(stale_read(), found_in_the_move))
     assert "request" not in one.facts
     assert "#0" in one.facts["acknowledged before"]
-    assert "pause of n2. Partitions were moving" in one.facts["the cluster then"]
+    assert "In force: pause of n2" in one.facts["the cluster then"]
+    assert "moving" in one.facts["the cluster then"]
     assert (5.0, "breach", "a copy is gone") in one.events
 
 
