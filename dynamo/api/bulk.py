@@ -23,8 +23,8 @@ from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
-from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.quorum import Conflicts, ReadQuorum
+from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import (
     BadRequest,
@@ -38,6 +38,7 @@ from dynamo.errors import (
 from dynamo.node.node import Node
 
 _STORED: Final = Stored()
+_NEVER_WRITTEN: Final = view_of(EMPTY, Conflicts.SIBLINGS, lambda: 0)
 
 _Item = TypeVar("_Item")
 _Done = TypeVar("_Done")
@@ -92,20 +93,24 @@ class Bulk:
             key.key: self._view(key, state, properties, by_stand_ins)
             for key, (state, by_stand_ins) in zip(keys, states, strict=True)
         }
-        return _within_bytes_max([views[name] for name in names])
+        results = [views[name] for name in names]
+        return results if len(keys) == len(names) else _within_bytes_max(results)
 
     def _view(
         self, key: Key, state: Siblings | DynamoError, properties: Properties, by_stand_ins: bool
     ) -> ObjectView | DynamoError:
         if isinstance(state, DynamoError):
             return state
+        counters = self._node.stats.counters
+        if not (state.entries or by_stand_ins):  # the usual case of an import
+            counters.read_misses += 1
+            return _NEVER_WRITTEN
         try:
             view = view_of(
                 state, properties.conflicts, self._node.cluster_ms, by_stand_ins=by_stand_ins
             )
         except CodecError as error:
             return error
-        counters = self._node.stats.counters
         if view.exists:
             counters.read_hits += 1
             if len(view.values[0][1].body) > VALUE_BYTES:
@@ -250,7 +255,7 @@ async def _primaries_first(
 
 
 def _within_bytes_max(views: list[ObjectView | DynamoError]) -> list[ObjectView | DynamoError]:
-    """Refuse the objects that do not fit into the answer, which repeats a key named twice."""
+    """Refuse the objects that do not fit into an answer which repeats some of them."""
     left_bytes = BYTES_MAX
     for place, view in enumerate(views):
         if isinstance(view, ObjectView):
