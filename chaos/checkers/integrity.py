@@ -37,7 +37,7 @@ class _Written:
         """What is wrong with a text that was seen at a place; "" if nothing is."""
         value = named(text)
         if value is None:
-            return f"a damaged value: {text[:60]!r}"
+            return f"a damaged value: {text[:120]!r}"
         if value.key != place[1]:
             return f"a value of the key {value.key}"
         since_s = self.put_s.get((place, text))
@@ -68,16 +68,22 @@ def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
     for operation in trial.operations:
         for text in operation.shown or ():
             if fault := written.fault_of(operation.place, text, operation.returned_s):
-                yield _breach(operation, fault)
+                yield _breach(operation, fault, _writer(trial, operation.place, text))
         if operation.shown_deleted:
             deleted_s = written.deleted_s.get(operation.place)
             if deleted_s is None or deleted_s > operation.returned_s:
                 yield _breach(operation, '"deleted", though nobody had deleted it')
 
 
-def _breach(operation: Operation, fault: str) -> Breach:
-    said = f"{told(operation)} showed {fault}"
-    return Breach(said, (operation.index,))
+def _breach(operation: Operation, fault: str, writer: tuple[int, ...] = ()) -> Breach:
+    return Breach(f"{told(operation)} showed {fault}", (*writer, operation.index))
+
+
+def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
+    """The write of a damaged value whose name is intact; `text_of` puts that at the end."""
+    name = text.rpartition(": ")[2]
+    writes = () if name == text else trial.operations
+    return tuple(one.index for one in writes if one.written == name and one.place == place)[:1]
 
 
 def _held(trial: Trial, written: _Written) -> Iterator[Breach]:

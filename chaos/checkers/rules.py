@@ -41,6 +41,9 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
     asked = {operation.mode for operation in trial.operations}
     conflicts = {mode.conflicts for mode in trial.head.modes if mode.name in asked}
     outcomes = [witness.probes_passed(trial), witness.check(trial)]
+    is_plain = not any(kind is Conflicts.REDIS or kind.is_datatype for kind in conflicts)
+    if is_plain:  # first, because later rules take a damaged value for a lost write
+        outcomes.append(integrity.check(trial))
     if trial.copies:
         outcomes.append(copies.on_w_nodes(trial))
     if trial.copies and trial.head.mark_s("ordered"):
@@ -53,12 +56,12 @@ def standard(trial: Trial, *, hints_may_expire: bool = False) -> tuple[RuleOutco
         outcomes.append(last_write_wins.check(trial))
     if Conflicts.REDIS in conflicts:
         outcomes += [redis_clients.check(trial), convergence.check(trial)]
-    elif any(kind.is_datatype for kind in conflicts):  # the store computes their values
+    elif not is_plain:  # the store computes their values
         outcomes += [datatypes.check(trial), convergence.check(trial)]
     else:
         if overlap.overlapping(trial) & asked:
             outcomes.append(overlap.check(trial))
-        outcomes += [convergence.check(trial), integrity.check(trial), honesty.check(trial)]
+        outcomes += [convergence.check(trial), honesty.check(trial)]
         if trial.last_reads:
             outcomes.append(last_reads.check(trial))
     is_counted = not any(fault.kind == "wipe" for fault in trial.head.faults)

@@ -2,7 +2,8 @@
 
 from msgspec.structs import replace
 
-from chaos.checkers import convergence, lost_writes, overlap
+from chaos.checkers import convergence, integrity, lost_writes, overlap
+from chaos.checkers.rules import standard
 from chaos.checkers.support.messages import Breach, ruled
 from chaos.model.findings import Findings, RuleOutcome, Verdict, verdict_on
 from chaos.model.recording import HeldValue
@@ -76,6 +77,20 @@ def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
     assert "In force: pause of n2" in one.facts["the cluster then"]
     assert "moving" in one.facts["the cluster then"]
     assert (5.0, "breach", "a copy is gone") in one.events
+
+
+def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_write():
+    told = Told(head={"faults": (fault("kill", 1.5, 2.5, "n2"),)})
+    write = told.write("x", at=(2.0, 2.1))
+    damaged = f"content type none, written as text/csv: {write.written}"
+    told.read(damaged, at=(3.0, 3.1))
+    told.ends(damaged)
+    recording, judgement = judged(told)
+    findings = Findings(rules=standard(recording.trials[0]))
+    first, *others = counterexamples(recording, replace(judgement, findings=findings))
+    assert first.rule == integrity.RULE
+    assert lost_writes.RULE in {one.rule for one in others}
+    assert "In force: kill of n2" in first.facts["the cluster at that write"]
 
 
 def test_replicas_that_differ_name_the_odd_node_and_what_differs():
