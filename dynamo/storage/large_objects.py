@@ -82,7 +82,7 @@ class LargeObjects:
         large = [
             change
             for change in changes
-            if len(change.after) >= LARGE_BYTES_MIN or len(change.before) >= LARGE_BYTES_MIN
+            if len(change.after) >= LARGE_BYTES_MIN or (self.exist and change.key in self)
         ]
         if not large:
             return _nothing
