@@ -99,6 +99,7 @@ class Trees:
         self.index = TreeIndex(engine, partition_of)
         self._loaded: dict[int, _Trees] = {}
         self._loading: dict[int, _Load] = {}
+        self._keys = [0] * partitions  # in the trees that are loaded, or being loaded
         self._doubts: dict[int, dict[bytes, None]] = {}
         self.on_doubt: list[Callable[[], None]] = []
         self.complete = engine.get(Table.META, _COMPLETE_MARK) == _COMPLETE_VERSION
@@ -127,8 +128,11 @@ class Trees:
                 continue
             elif place > load.last:
                 load.changed[place] = self.n_of(key), position, digest
+                continue
             else:
                 self._toggle(load.trees, self.n_of(key), position, toggled)
+            if toggled == digest or not digest:  # the key is new, or gone
+                self._keys[partition] += (toggled == digest) - (not digest)
 
     def remembers(self, key: bytes) -> bool:
         """Whether the key has an entry, and so must have an object."""
@@ -147,6 +151,10 @@ class Trees:
     def trees_of(self, partition: int) -> "dict[int, HashTree] | None":
         """The trees of a partition by n, without those that have no keys; None if not loaded."""
         return self._loaded.get(partition)
+
+    def keys(self) -> int | None:
+        """How many keys there are, deleted ones included; None until all trees are loaded."""
+        return sum(self._keys) if len(self._loaded) == self._partitions else None
 
     def ns(self) -> list[int]:
         """Each n that some key has, or had since the last change of properties; in order."""
@@ -202,6 +210,7 @@ class Trees:
         """Note all changes in these partitions from now on. `barrier` has to be called next."""
         for partition in partitions:
             self._loading[partition] = _Load(partition_prefix(partition))
+            self._keys[partition] = 0
 
     def barrier(self, on_done: OnCommit) -> None:
         """Call `on_done` once all that was queued before is durable.
@@ -229,9 +238,11 @@ class Trees:
                 self.doubt([partition])
                 return False
             self._toggle(load.trees, self.n_of(key), entry.position, digest)
+            self._keys[partition] += 1
         if not more:
             for n, position, digest in load.changed.values():
                 self._toggle(load.trees, n, position, digest)
+                self._keys[partition] += bool(digest)
             del self._loading[partition]
             self._loaded[partition] = load.trees
         return more

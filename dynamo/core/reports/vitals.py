@@ -64,6 +64,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
         requests_s: requests a second in the last minute.
+        keys: of how many it holds a replica that is no tombstone; null while it counts them, and
+            from version 0.1.0.
         held_bytes: the size of its data.
         room_bytes: how much more fits.
         stalled_s: for at least so long writes have waited for its disk, and none was stored.
@@ -87,6 +89,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     recent: Counts = Counts()
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
+    keys: Whole | None = None
     held_bytes: Whole
     room_bytes: Whole
     stalled_s: Amount = 0

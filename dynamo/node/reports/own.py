@@ -55,12 +55,14 @@ class OwnReports:
         minute, minute_s = recorder.counted(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
+        keys = trees.keys()
         return Vitals(
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counted(60 * RECENT_MIN)[0],
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
+            keys=keys and max(keys - int(recorder.read("tombstones_held")), 0),
             held_bytes=int(recorder.read("store_bytes")),
             room_bytes=int(recorder.read("store_free_bytes")),
             stalled_s=recorder.stalled_s(),

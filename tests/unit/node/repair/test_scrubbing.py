@@ -212,6 +212,7 @@ def test_trees_and_index_match_the_objects_whatever_happened(
             await asyncio.sleep(0.06)
             await kept.settled()
         assert kept.in_memory() == kept.by_objects()
+        assert kept.trees.keys() == len(kept.indexed())
         held = {
             name: digest_of(name, clock_of(state))
             for partition in range(PARTITIONS)
