@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 from playwright.async_api import async_playwright, expect
 
+WIDE = {"width": 1440, "height": 900}
 WAIT_MS = 20_000
 expect.set_options(timeout=WAIT_MS)
 
@@ -33,9 +34,22 @@ class Tab:
         self.errors, self.excused, self.requests = [], [], []
         self.dialog = page.get_by_role("dialog")
         page.set_default_timeout(WAIT_MS)
-        page.on("console", lambda said: said.type == "error" and self.errors.append(said.text))
-        page.on("pageerror", lambda error: self.errors.append(error.stack))
-        page.on("request", lambda request: self.requests.append(request))
+        self._listeners = {
+            "console": lambda said: said.type == "error" and self.errors.append(said.text),
+            "pageerror": lambda error: self.errors.append(error.stack),
+            "request": lambda request: self.requests.append(request),
+        }
+        for event, listener in self._listeners.items():
+            page.on(event, listener)
+
+    async def leave(self):
+        """Make the page as new."""
+        for event, listener in self._listeners.items():
+            self.page.remove_listener(event, listener)
+        await self.page.goto("about:blank")
+        await self.page.unroute_all(behavior="ignoreErrors")
+        await self.page.emulate_media(color_scheme="light")
+        await self.page.set_viewport_size(WIDE)
 
     async def open(self, view):
         """Go to a view, and wait until it has all its answers."""

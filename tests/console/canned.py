@@ -1,18 +1,65 @@
 """Answers of a cluster that is too large to start: 30 nodes, n17 is down, n30 joins."""
 
+import math
+
 import msgspec
 
 from dynamo.core.moves.report import Majority, Move, MoveStatus, Wait
+from dynamo.core.reports.history import Event, History, Step
+from dynamo.core.reports.holdings import KeptHints
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.verdict import Health, judge
-from dynamo.core.reports.vitals import Moving
+from dynamo.core.reports.vitals import Latencies, Moving
 from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
 
+STEP_MS = 30_000
 
-async def thirty_nodes(tab):
+
+def vitals(number):
+    return {
+        "uptime_s": 90_000,
+        "requests_s": 400 + 7 * number,
+        "latencies": Latencies(get_p99_ms=4 + number % 3, put_p99_ms=9 + number % 5),
+        "keys": 1_200_000 + 999 * number,
+        "hints": [KeptHints(target="n17", hints=40 * number, size_bytes=10**6, oldest_age_s=240)]
+        * (number % 4 == 2),
+    }
+
+
+def history():
+    """With pauses without requests, and events close together."""
+    steps = [
+        Step(
+            at_ms=NOW_MS - (60 - at) * STEP_MS,
+            gets_s=busy * (9000 + 900 * math.sin(at / 5)),
+            puts_s=busy * 4000,
+            failed=0,
+            get_p50_ms=busy,
+            get_p99_ms=busy * (6 + at % 4),
+            put_p50_ms=busy * 3,
+            put_p99_ms=busy * (40 if at == 52 else 13),
+        )
+        for at in range(60)
+        for busy in [int(at > 20 or at % 5 == 0)]
+    ]
+    events = [Event(NOW_MS - 270_000, "n30 joins"), Event(NOW_MS - 240_000, "n17 down")]
+    return History(until_ms=NOW_MS, step_ms=STEP_MS, steps=steps, events=events, silent=["n17"])
+
+
+async def thirty_nodes(tab, *, per_machine=1, down=("n17",)):
     moving = Moving(partitions=20, waits={"n17": "does not answer"})
-    filling = {"room_bytes": 10**8, "is_unprotected": True}
-    now = situation(30, down=["n17"], joining=["n30"], moving=moving, n23=filling)
+    of_nodes = {f"n{number}": vitals(number) for number in range(1, 31)}
+    of_nodes["n23"] |= {"room_bytes": 10**8, "is_unprotected": True}
+    # Neighbours share partitions, so they are on different machines.
+    machines = {node: f"m{at % (30 // per_machine) + 1}" for at, node in enumerate(of_nodes)}
+    now = situation(
+        30,
+        machines=machines if per_machine > 1 else None,
+        down=down,
+        joining=["n30"],
+        moving=moving,
+        **of_nodes,
+    )
     replicas = replicas_of([one.node for one in now.nodes[:-1]], 3)
     answers = {
         "health": Health(
@@ -26,6 +73,7 @@ async def thirty_nodes(tab):
             nodes=now.nodes,
             moving=moving,
         ),
+        "history": history(),
         "partitions": Partitions(
             epoch=9,
             n_val=3,

@@ -1,11 +1,11 @@
-"""One cluster and one browser for all tests. A test that stops a node starts it again."""
+"""One cluster and one page for all tests. A test that stops a node starts it again."""
 
 import pytest_asyncio
 
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
-from tests.console.browser import Tab, chromium
+from tests.console.browser import WIDE, Tab, chromium
 
 shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
 
@@ -13,7 +13,13 @@ shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
 @shared
 async def browser():
     async with chromium() as browser:
-        yield await browser.new_context(viewport={"width": 1440, "height": 900})
+        yield await browser.new_context(viewport=WIDE)
+
+
+@shared
+async def page(browser):
+    """To open one costs half as much again as to load the console into it."""
+    return await browser.new_page()
 
 
 @shared
@@ -33,10 +39,10 @@ async def client(cluster):
 
 
 @pytest_asyncio.fixture(loop_scope="session")
-async def tab(browser, cluster, client):
+async def tab(page, cluster, client):
     """A tab on n1. Every test fails on an error in it, and on a request to another host."""
-    async with await browser.new_page() as page:
-        tab = Tab(page, cluster.urls[0])
-        yield tab
+    tab = Tab(page, cluster.urls[0])
+    yield tab
+    await tab.leave()
     assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
     assert [sent.url for sent in tab.requests if not sent.url.startswith(f"{tab.url}/")] == []

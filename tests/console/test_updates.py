@@ -13,12 +13,12 @@ SET_HIDDEN = """hidden => {
 }"""
 
 
-@pytest_asyncio.fixture(loop_scope="session")
-async def browser(browser):
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def page(browser):
     """A context of its own, because its clock cannot be put back."""
     async with await browser.browser.new_context() as context:
         await context.clock.install()
-        yield context
+        yield await context.new_page()
 
 
 async def test_an_update_replaces_no_element_and_leaves_fields_and_dialogs_alone(tab, client):

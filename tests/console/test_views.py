@@ -24,12 +24,12 @@ async def key_held_by(bucket, *nodes):
 
 async def test_the_root_leads_to_the_overview_and_that_to_other_nodes(tab, cluster):
     await tab.page.goto(tab.url)
-    await tab.shows("256 partitions with 3 of 3", ".state")
+    await tab.shows("All data has 3 live replicas", "h1")
     await expect(tab.page.locator("tbody th")).to_have_text(list(cluster.nodes))
     await expect(tab.page.get_by_role("slider")).to_have_count(3)
     await tab.click("n2")
     address = cluster.urls[1].removeprefix("http://")
-    await tab.shows(re.compile(rf"{address}.*Uptime\d.*Free space\d"), ".details")
+    await tab.shows(re.compile(rf"{address}.*Uptime\d.*Keys\d.*Free space\d"), ".details")
     await tab.shows("no authentication", "footer")
     await tab.page.get_by_text("seen from").click()
     await tab.page.get_by_role("link", name="open n2").click()
@@ -51,11 +51,12 @@ async def test_a_killed_node_shows_in_every_view_and_in_the_sentence_within_5_s(
     try:
         await tab.shows(re.compile(f"n4 .*: {held} of 256 .* 2 of 3"), "h1", timeout=5000)
         async with dynamo("status", "--node", tab.url) as status:
-            await status.says(re.escape(await page.inner_text("h1")))
+            await status.says(re.escape(await page.text_content("h1")))
         await bucket.put(key, b"x", w=3)
         with pytest.raises(DynamoError):
             await bucket.get(key, pr=3)
-        await tab.shows("1 write waits for n4")
+        await tab.shows("1 hint waits for n4")
+        await tab.shows(f"{held} partitions with 2 of 3", ".state")
         await expect(page.get_by_text("Without n4")).to_have_count(0)  # the verdict has said it
 
         await tab.open("ring")
@@ -102,6 +103,7 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await thirty_nodes(tab)
     await tab.open("overview")
     await expect(names).to_have_text(["n17", "n23", "n30", "n1", "n2", "n3", "n4", "n5"])
+    await tab.shows(re.compile("n30 joins.*n17 down"), ".events")
     await tab.shows("dynamo cluster upgrade")
     await tab.shows("reach n23 without a login")
     await tab.click("Show all 30 nodes")
@@ -121,3 +123,15 @@ async def test_of_thirty_nodes_those_in_trouble_come_first(tab):
     await page.get_by_role("slider").press("End")
     await tab.shows("n30 will copy", ".stops")
     await expect(page.locator(".ring tr:has(path.unreached) th")).to_have_text(["n17 ■ down"])
+
+
+async def test_nodes_stand_below_their_machines_and_a_dead_machine_is_one_row(tab):
+    names, on_m2 = tab.page.locator("tbody th"), ["n2", "n7", "n12", "n17", "n22", "n27"]
+    await thirty_nodes(tab, per_machine=6, down=on_m2)
+    await tab.open("overview")
+    await expect(names).to_have_text(["m2", "m3", "n23", "m5", "n30", "m1", "m4"])
+    await tab.shows("6 nodes down", "tr:has(button:text-is('m2'))")
+    await tab.click("m2")
+    await expect(names).to_have_text(["m2", *on_m2, "m3", "n23", "m5", "n30", "m1", "m4"])
+    await tab.open("ring")
+    await tab.shows(re.compile("Machine m2n2 .*n27 .*Machine m3"), ".ring")

@@ -49,9 +49,7 @@ function otherConsoles(health) {
     .filter((one) => one.node !== health.node && one.opinion === "up")
     .filter((one) => sharing[one.http].length === 1)
     .sort((a, b) => byName(a.node, b.node))
-    .map(({ node, http }) =>
-      h("a", { key: node, href: consoleAt(http) }, `open ${node}`),
-    );
+    .map(({ node, http }) => h("a", { key: node, href: consoleAt(http) }, `open ${node}`));
 }
 
 export function silenceNotice(health, ageMs, error) {
@@ -77,8 +75,7 @@ export function withoutAnswer(error) {
   if (error.status === 401) return loginForm();
   if (error.status === 426)
     return notice("warn", "Logins need TLS.", `Open https://${location.host}/console instead.`);
-  if (error.status === 403)
-    return notice("warn", "You may not see this cluster.", error.message);
+  if (error.status === 403) return notice("warn", "You may not see this cluster.", error.message);
   return notice("warn", `${location.host} cannot tell yet. This page keeps asking.`, error.message);
 }
 

@@ -59,7 +59,7 @@ function nameList(noun, where, path, show) {
       : firstKey(),
     noun === "bucket" &&
       names.length > 0 &&
-      h("p.note", "Choose a bucket to list its keys. A list is work for all nodes."),
+      h("p.note", "Choose a bucket to list its keys. Listing puts load on all nodes."),
     h(
       "div.actions",
       hasMore && count < NAMES_MAX && h("button", { onclick: more }, `More ${field}`),
@@ -77,8 +77,8 @@ function firstKey() {
 }
 
 function hotKeys() {
-  return card("Asked for most", answer("/admin/traffic"), ({ hot, silent }) => [
-    heading("Asked for most"),
+  return card("Hot keys", answer("/admin/traffic"), ({ hot, silent }) => [
+    heading("Hot keys"),
     hot.length
       ? h(
           "ul.picks",

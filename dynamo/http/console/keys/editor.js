@@ -28,7 +28,7 @@ function draftFor(name, key) {
     context: key.context,
     text: merged ?? base?.text ?? "",
     type: base?.content_type ?? "text/plain",
-    origin: merged ? "all that any of them has" : base && `value ${siblings.indexOf(base) + 1}`,
+    origin: merged ? "the union of the siblings" : base && `value ${siblings.indexOf(base) + 1}`,
   };
   // A new look at the same key keeps what was typed.
   const written = draft?.isEdited && draft.id === shortPath(name) ? draft : proposal;
@@ -56,8 +56,8 @@ export function editor({ name, mayWrite }, key, reload) {
     { key: draft.id },
     values.length > 0 && [
       isConflict
-        ? heading("The values", "• marks lines that are not in all of them")
-        : heading("The value"),
+        ? heading("Siblings", "• marks lines that are not in all of them")
+        : heading("Value"),
       h(
         "div.values",
         siblings.map((sibling, at) => siblingCard(sibling, isConflict && at + 1, target, mayWrite)),

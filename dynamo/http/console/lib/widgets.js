@@ -33,6 +33,7 @@ export function nodeState({ node, opinion, state }, verdict) {
   if (verdict.away.includes(node)) return sign("bad", "down");
   if (opinion !== "up") return sign("warn", "suspected");
   if (Object.hasOwn(verdict.troubles, node)) return sign("warn", verdict.troubles[node]);
+  if (state === "gateway") return sign("ok", state);
   return state !== "member" && sign("changing", state);
 }
 

@@ -7,6 +7,8 @@ import { card, facts, meter, without } from "../lib/widgets.js";
 
 const ROWS_MAX = 6;
 
+const SETTLING = "Until older messages have expired";
+
 export function backlog(health, silent) {
   const heard = health.nodes.filter((one) => one.vitals);
   // A move has many epochs, and to compare all replicas in each would slow it down.
@@ -17,7 +19,7 @@ export function backlog(health, silent) {
     card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
       repair(data, heard),
     ),
-    card("Deleted keys", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>
+    card("Tombstones", answer("/admin/each/tombstones", { everyS: 15, stamp }), (data) =>
       tombstones(data, health.at_ms, silent),
     ),
   );
@@ -28,7 +30,7 @@ function hints(nodes) {
   const all = nodes.flatMap((one) => one.vitals.hints).filter((kept) => kept.hints);
   if (!all.length) {
     return [
-      h("h2", "No write waits for a node"),
+      h("h2", "No hints are held"),
       h("p.note", "While a node is down, others keep its writes as hints, and deliver them later."),
     ];
   }
@@ -40,7 +42,7 @@ function hints(nodes) {
   return [
     h(
       "h2",
-      `${many(count(all), "write waits", "writes wait")} for ${listed(all.map((kept) => kept.for))}`,
+      `${many(count(all), "hint waits", "hints wait")} for ${listed(all.map((kept) => kept.for))}`,
     ),
     h(
       "div.keepers",
@@ -49,19 +51,19 @@ function hints(nodes) {
         .map(([node, kept]) => [
           h("span", node),
           meter(kept / keepers[0][1]),
-          h("span.num", many(kept, "hint")),
+          h("span.num", number(kept)),
         ]),
     ),
     h(
       "p.note",
-      `Hints on ${many(keepers.length, "node")}: ${size(sum(all, (kept) => kept.bytes))}, `,
-      `the oldest for ${oldest}. Writes of one key count once.`,
+      `A hint is a write that is kept for a node until it is back. `,
+      `${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}, the oldest ${oldest} old.`,
     ),
   ];
 }
 
 function repair({ equal, incomplete, different, at_ms }, nodes) {
-  const agreed = incomplete ? "No difference was found" : "All replicas are equal";
+  const agreed = incomplete ? "No replicas were found to differ" : "All replicas are equal";
   return [
     h("h2", different ? `Replicas differ in ${many(different, "partition")}` : agreed),
     facts([
@@ -85,22 +87,21 @@ function tombstones(each, nowMs, silent) {
   const rows = [...reasons]
     .sort((a, b) => b[1] - a[1])
     .slice(0, ROWS_MAX)
-    .map(([reason, count]) => [reason, number(count)]);
+    .map(([reason, count]) => [reason === "settling" ? SETTLING : reason, number(count)]);
   const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
   if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
-  const uncounted = held ? "Some deleted keys wait" : "No deleted key waits";
+  const uncounted = held ? "Some tombstones wait" : "No tombstone waits";
   return [
     h(
       "h2",
-      owned ? many(owned, "deleted key waits", "deleted keys wait") : uncounted,
+      owned ? many(owned, "tombstone waits", "tombstones wait") : uncounted,
       " to be collected",
     ),
     owned > 0 && facts(rows),
     expired(reports.map((report) => report.expired).filter((one) => one.keys)),
     h(
       "p.note",
-      "A deleted key is collected once every node has said that it holds nothing else of it. ",
-      "So it cannot come back.",
+      "A delete leaves a tombstone until every node has confirmed that it holds no older value.",
     ),
     without(
       Object.keys(each).filter((node) => !each[node]),

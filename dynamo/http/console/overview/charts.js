@@ -2,13 +2,12 @@
 
 import { answer, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { clock, latency, number, percent, rate } from "../lib/format.js";
+import { clock, latency, many, number, percent, rate } from "../lib/format.js";
 import { card, heading, slider, without } from "../lib/widgets.js";
 
 const SPAN_MS_MIN = 4 * 60_000;
 
-/** The share of the width that the label of an event needs. */
-const LABEL_SHARE = 0.3;
+const EVENTS_MAX = 6;
 
 const latencies = (title, kind) => ({
   title,
@@ -31,8 +30,8 @@ const CHARTS = [
       ["writes", "puts_s"],
     ],
   },
-  latencies("How long reads take", "get"),
-  latencies("How long writes take", "put"),
+  latencies("Read latency", "get"),
+  latencies("Write latency", "put"),
 ];
 
 /** The step that all charts show; null for the newest. */
@@ -46,7 +45,26 @@ function choose(step) {
 export function charts(health, silent) {
   const entry = answer("/admin/history", { everyS: 15, stamp: topology(health) });
   const cards = CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history)));
-  return [h("div.thirds", cards), entry.data && without(entry.data.silent, silent)];
+  return [
+    h("div.thirds", cards),
+    entry.data && [eventList(entry.data.events), without(entry.data.silent, silent)],
+  ];
+}
+
+/** What the dashed lines of all charts stand for. */
+function eventList(events) {
+  const earlier = events.length - EVENTS_MAX;
+  return (
+    events.length > 0 &&
+    h(
+      "ul.legend.events",
+      { "aria-label": "Events" },
+      earlier > 0 && h("li", `${many(earlier, "earlier event")}`),
+      events
+        .slice(-EVENTS_MAX)
+        .map(({ at_ms, text }) => h("li", h("time", clock(at_ms)), h("b", text))),
+    )
+  );
 }
 
 function chart({ title, unit, note, format, lines }, history) {
@@ -67,11 +85,12 @@ function chart({ title, unit, note, format, lines }, history) {
   const when = chosen ? `${clock(chosen.at_ms)} UTC` : "now";
 
   // A step without requests has no latency, and one that nobody recorded has nothing: both are gaps.
-  const curve = (field) =>
+  // A faint line bridges them, so that the curve stays one.
+  const curve = (field, atGap) =>
     steps
       .filter((step) => step[field] || !unit)
       .map((step, at, known) => {
-        const pen = step.at_ms - known[at - 1]?.at_ms === stepMs ? "L" : "M";
+        const pen = step.at_ms - known[at - 1]?.at_ms === stepMs ? "L" : at ? atGap : "M";
         return `${pen}${(100 * middle(step)).toFixed(2)} ${(100 - (100 * step[field]) / top).toFixed(2)}h0`;
       })
       .join("");
@@ -109,11 +128,18 @@ function chart({ title, unit, note, format, lines }, history) {
           h("span", number(top * share, 2), share === 1 && unit),
         ),
       ),
-      eventMarks(history.events, x),
+      history.events
+        .filter(({ at_ms }) => x(at_ms) >= 0)
+        .map(({ at_ms, text }) =>
+          h("div.event", { style: `left: ${percent(x(at_ms))}`, title: `${clock(at_ms)} ${text}` }),
+        ),
       h(
         "svg",
         { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
-        lines.map(([, field], at) => h(`path.line-${at}`, { d: curve(field) })),
+        lines.map(([, field], at) => [
+          h(`path.line-${at}.bridge`, { d: curve(field, "L") }),
+          h(`path.line-${at}`, { d: curve(field, "M") }),
+        ]),
       ),
       chosen && h("div.cursor", { style: `left: ${percent(middle(chosen))}` }),
     ),
@@ -127,22 +153,4 @@ function chart({ title, unit, note, format, lines }, history) {
 function roundedUp(value) {
   const power = 10 ** Math.floor(Math.log10(value || 1));
   return power * ([1, 2, 4, 6, 8].find((factor) => factor * power >= value) ?? 10);
-}
-
-/** A line for each event; of those close together only the newest has a label. */
-function eventMarks(events, x) {
-  let free = 1;
-  return events.toReversed().map(({ at_ms, text }) => {
-    const left = x(at_ms);
-    const hasRoom = left <= free;
-    if (hasRoom) free = left - LABEL_SHARE;
-    return (
-      left >= 0 &&
-      h(
-        "div.event",
-        { style: `left: ${percent(left)}`, title: `${clock(at_ms)} ${text}` },
-        hasRoom && h("span", text),
-      )
-    );
-  });
 }

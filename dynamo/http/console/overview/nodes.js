@@ -1,27 +1,37 @@
-// The table of nodes, those in trouble first.
+// The table of nodes, those in trouble first. Nodes that share a machine stand below its row.
 
 import { h, redraw } from "../lib/dom.js";
-import { byName, clock, duration, latency, many, number, rate, size, sum } from "../lib/format.js";
+import { clock, duration, latency, many, number, rate, size, sum } from "../lib/format.js";
+import { byMachine } from "../lib/machines.js";
 import { columns, heading, meter, nodeState, prose, sign } from "../lib/widgets.js";
 
 const ROWS_MAX = 12;
 const ROWS_FOLDED = 8;
 
+const FIGURES = ["Requests", "Partitions", "Data", "Read p99", "Write p99", "Hints"];
+
+/** Receivers are not in trouble, and may be folded away: when one node leaves, all others receive. */
+const RANKS = { silent: 0, trouble: 1, receiving: 2, member: 3, gateway: 3 };
+
 let showsAll = false;
 
-/** The node whose details are shown. */
-let opened = null;
+/** The nodes and machines that were opened or closed by a click. */
+const toggled = new Set();
+
+function rank({ node, state, vitals }, verdict) {
+  if (!vitals) return RANKS.silent;
+  return Object.hasOwn(verdict.troubles, node) ? RANKS.trouble : (RANKS[state] ?? RANKS.trouble);
+}
 
 export function nodeTable(health) {
   const { nodes, verdict } = health;
-  const rank = ({ node, state, vitals }) => {
-    if (!vitals) return 0;
-    // Receivers may be folded away: when one node leaves, all others receive.
-    return Object.hasOwn(verdict.troubles, node) ? 1 : ({ receiving: 2, member: 3 }[state] ?? 1);
-  };
-  const sorted = nodes.toSorted((a, b) => rank(a) - rank(b) || byName(a.node, b.node));
-  const folds = nodes.length > ROWS_MAX;
-  const shown = sorted.filter((one, at) => showsAll || !folds || at < ROWS_FOLDED || rank(one) < 2);
+  const worst = (group) => Math.min(...group.nodes.map((one) => rank(one, verdict)));
+  const groups = byMachine(nodes).sort((a, b) => worst(a) - worst(b));
+  const folds = groups.length > ROWS_MAX;
+  const shown = groups.filter(
+    (group, at) => showsAll || !folds || at < ROWS_FOLDED || worst(group) <= RANKS.trouble,
+  );
+  const hasMachines = groups.some((group) => group.machine);
   const toggle = () => {
     showsAll = !showsAll;
     redraw();
@@ -34,13 +44,12 @@ export function nodeTable(health) {
     ),
     h(
       "table.stacking",
-      columns(
-        ["Node", "Version", "State"],
-        ["Requests", "Holds replicas of", "Data", "Read p99", "Write p99", "Hints"],
-      ),
+      columns([hasMachines ? "Machine, node" : "Node", "Version", "State"], FIGURES),
       h(
         "tbody",
-        shown.flatMap((one) => row(one, health)),
+        shown.flatMap((group) =>
+          group.machine ? machineRows(group, health) : nodeRows(group.nodes[0], health),
+        ),
       ),
     ),
     health.can_upgrade &&
@@ -54,7 +63,9 @@ export function nodeTable(health) {
         h(
           "button",
           { onclick: toggle },
-          showsAll ? "Show fewer" : `Show all ${nodes.length} nodes`,
+          showsAll
+            ? "Show fewer"
+            : `Show all ${groups.length} ${hasMachines ? "machines" : "nodes"}`,
         ),
       ),
   );
@@ -65,32 +76,69 @@ function title(up, all) {
   return all === 1 ? "1 node, up" : `All ${all} nodes are up`;
 }
 
-function row(one, health) {
-  const { node } = one;
-  const isOpen = opened === node;
+function opener(id, text, isOpen) {
   const onclick = () => {
-    opened = isOpen ? null : node;
+    if (!toggled.delete(id)) toggled.add(id);
     redraw();
   };
+  return h(
+    "th",
+    { scope: "row" },
+    h("button.link", { "aria-expanded": `${isOpen}`, onclick }, text),
+  );
+}
+
+/** A closed machine still shows its nodes in trouble, unless it is down as a whole. */
+function machineRows({ machine, nodes }, health) {
+  const id = `@${machine}`;
+  const isFew = health.nodes.length <= ROWS_MAX;
+  const isOpen = toggled.has(id) !== isFew;
+  const up = nodes.filter((one) => !health.verdict.away.includes(one.node)).length;
+  const state =
+    up === nodes.length
+      ? sign("ok", `${many(up, "node")} up`)
+      : sign(
+          up ? "warn" : "bad",
+          up ? `${up} of ${nodes.length} up` : `${many(nodes.length, "node")} down`,
+        );
+  const isShown = (one) => isOpen || (up > 0 && rank(one, health.verdict) <= RANKS.trouble);
   return [
     h(
-      "tr",
-      { key: node },
-      h("th", { scope: "row" }, h("button.link", { "aria-expanded": `${isOpen}`, onclick }, node)),
-      h("td.muted.minor", one.version ?? "–"),
-      h("td", nodeState(one, health.verdict) || sign("ok", "up")),
-      one.vitals ? figures(one) : h("td.whole", { colspan: 6 }, absence(one, health)),
+      "tr.machine",
+      { key: id },
+      opener(id, machine, isOpen),
+      h("td.minor"),
+      h("td", state),
+      figures(nodes, health),
     ),
-    isOpen && h("tr.details", h("td.whole", { colspan: 9 }, details(one))),
+    ...nodes.filter(isShown).flatMap((one) => nodeRows(one, health)),
   ];
 }
 
-function details({ http, zone, version, vitals }) {
+function nodeRows(one, health) {
+  const { node } = one;
+  const isOpen = toggled.has(node);
+  return [
+    h(
+      "tr",
+      { key: node, class: one.machine && "within" },
+      opener(node, node, isOpen),
+      h("td.muted.minor", one.version ?? "–"),
+      h("td", nodeState(one, health.verdict) || sign("ok", "up")),
+      figures([one], health),
+    ),
+    isOpen && h("tr.details", { key: `${node} ` }, h("td.whole", { colspan: 9 }, details(one))),
+  ];
+}
+
+function details({ http, zone, machine, version, vitals }) {
   const known = Object.entries({
     Address: http,
     Zone: zone,
+    Machine: machine,
     Version: version,
     Uptime: vitals?.uptime_s != null && duration(1000 * vitals.uptime_s),
+    Keys: vitals?.keys != null && number(vitals.keys),
     Data: vitals && size(vitals.held_bytes),
     "Free space": vitals && size(vitals.room_bytes),
   }).filter(([, value]) => value);
@@ -100,33 +148,36 @@ function details({ http, zone, version, vitals }) {
   );
 }
 
-function figures({ partitions, vitals }) {
-  const cell = (name, ...content) => h("td.num", { "data-name": name }, content);
-  const { held_bytes: held, room_bytes: room, latencies } = vitals;
-  const p99 = (ms) => (ms ? latency(ms) : "–");
+/** Of one node, or those of a machine together. They may share a disk, so free space is not added. */
+function figures(nodes, health) {
+  const all = nodes.map((one) => one.vitals).filter(Boolean);
+  if (!all.length) return h("td.whole", { colspan: FIGURES.length }, absence(nodes, health));
+  const held = sum(all, (vitals) => vitals.held_bytes);
+  const whole = held + Math.min(...all.map((vitals) => vitals.room_bytes));
+  const p99 = (field) => {
+    const ms = Math.max(...all.map((vitals) => vitals.latencies[field]));
+    return ms ? latency(ms) : "–";
+  };
   return [
-    cell("requests", rate(vitals.requests_s)),
-    cell("holds", many(partitions, "partition")),
-    cell("data", `${size(held)} of ${size(held + room)}`, meter(held / (held + room || 1))),
-    cell("read p99", p99(latencies.get_p99_ms)),
-    cell("write p99", p99(latencies.put_p99_ms)),
-    cell("hints", number(sum(vitals.hints, (kept) => kept.hints))),
-  ];
+    rate(sum(all, (vitals) => vitals.requests_s)),
+    number(sum(nodes, (one) => one.partitions)),
+    [`${size(held)} of ${size(whole)}`, meter(held / (whole || 1))],
+    p99("get_p99_ms"),
+    p99("put_p99_ms"),
+    number(sum(all, (vitals) => sum(vitals.hints, (kept) => kept.hints))),
+  ].map((content, at) => h("td.num", { "data-name": FIGURES[at].toLowerCase() }, content));
 }
 
-function absence({ node, away_since_ms: sinceMs }, health) {
-  if (sinceMs == null) return "Its figures are not known: it gave no report in time.";
-  const heard = health.nodes.filter((one) => one.vitals);
-  const others = heard.filter((one) => one.node !== health.node);
-  const agreeing = others.filter((one) => one.vitals.unreached.includes(node));
-  const hints = sum(
-    heard.flatMap((one) => one.vitals.hints),
-    (kept) => (kept.for === node ? kept.hints : 0),
+function absence(nodes, health) {
+  if (nodes.some((one) => one.away_since_ms == null)) return "No report came in time.";
+  const sinceMs = Math.max(...nodes.map((one) => one.away_since_ms));
+  const others = health.nodes.filter((one) => one.vitals && one.node !== health.node);
+  const agreeing = others.filter(({ vitals }) =>
+    nodes.every(({ node }) => vitals.unreached.includes(node)),
   );
   return [
     `for ${duration(health.at_ms - sinceMs)}, since ${clock(sinceMs)} UTC`,
     others.length > 0 &&
-      `; ${agreeing.length} of ${many(others.length, "other node says", "other nodes say")} so too`,
-    `. ${many(hints, "write waits", "writes wait")} for it.`,
+      `; ${agreeing.length} of ${many(others.length, "other node agrees", "other nodes agree")}`,
   ];
 }

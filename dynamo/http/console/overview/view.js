@@ -30,6 +30,7 @@ function verdictCard({ health, isOld, mayWrite }) {
   const { verdict } = health;
   const question = (text, ...reply) => h("div", h("dt", text), h("dd", reply));
   const gone = mayWrite && !isOld && health.nodes.find((one) => one.node === verdict.removable);
+  const isIdle = verdict.to_do === "Nothing." && !verdict.presses;
   const exposed = health.nodes.filter((one) => one.vitals?.is_unprotected).map((one) => one.node);
   return h(
     `section.state.${verdict.tone}`,
@@ -38,22 +39,24 @@ function verdictCard({ health, isOld, mayWrite }) {
       { "aria-live": "polite" },
       sign(verdict.tone, isOld && `At ${clock(health.at_ms)} UTC: `, verdict.meaning),
     ),
-    h("h1", verdict.sentence),
-    replicaBar(verdict.live),
+    headline(verdict.sentence),
+    verdict.live.slice(0, -1).some(Boolean) && replicaBar(verdict.live),
     h(
       "dl.questions",
       question("Do clients notice?", verdict.clients, " ", h("span.muted", verdict.unknown)),
       question("And after the next failure?", verdict.next_failure),
-      question("Can it wait?", verdict.can_wait),
-      question(
-        "What to do",
-        prose(verdict.to_do),
-        gone && [
-          ` If the machine of ${gone.node} is gone for good, `,
-          h("button.link", { onclick: () => remove(gone) }, `remove ${gone.node}`),
-          ".",
-        ],
-      ),
+      !isIdle && [
+        question("Can it wait?", verdict.can_wait),
+        question(
+          "What to do",
+          prose(verdict.to_do),
+          gone && [
+            ` If ${gone.node} is gone for good, `,
+            h("button.link", { onclick: () => remove(gone) }, `remove ${gone.node}`),
+            ".",
+          ],
+        ),
+      ],
     ),
     verdict.also.length > 0 && h("ul.also", verdict.also.map(finding)),
     exposed.length > 0 &&
@@ -63,6 +66,12 @@ function verdictCard({ health, isOld, mayWrite }) {
         "see docs/security.md.",
       ),
   );
+}
+
+/** The cause is large, and the figures after its colon are not. */
+function headline(sentence) {
+  const [, cause, figures] = /^(.*?): (.*)$/.exec(sentence) ?? [null, sentence];
+  return h("h1", cause, figures && [h("span.unseen", ": "), h("small", figures)]);
 }
 
 const finding = ({ tone, sentence, to_do }) =>

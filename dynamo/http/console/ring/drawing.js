@@ -3,6 +3,7 @@
 
 import { h } from "../lib/dom.js";
 import { number, percent, sum } from "../lib/format.js";
+import { byMachine } from "../lib/machines.js";
 import { columns, nodeState, slider } from "../lib/widgets.js";
 
 /** Up to this many nodes have high rows. */
@@ -26,6 +27,7 @@ export function drawing(ring, point) {
   const shortMarks = [...short].map(([count, partitions]) => [`short-${count}`, partitions]);
   const total = sum(shortMarks, ([, partitions]) => partitions.length);
   return [
+    legend(ring, short),
     h(
       "table.ring",
       {
@@ -41,10 +43,13 @@ export function drawing(ring, point) {
           h("td", strip(ring, point, shortMarks, controls)),
           h("td.num", number(total)),
         ),
-        nodes.map((one) => row(one, ring, point)),
+        byMachine(nodes).flatMap(({ machine, nodes }) => [
+          machine &&
+            h("tr.machine", { key: `@${machine}` }, h("th", { colspan: 3 }, `Machine ${machine}`)),
+          ...nodes.map((one) => row(one, ring, point)),
+        ]),
       ),
     ),
-    legend(ring, short),
   ];
 }
 
@@ -94,9 +99,9 @@ function legend({ n_val, up, nodes, moves }, short) {
   const words = ["no live replica", "1 live replica", `fewer than ${n_val} live replicas`];
   return h(
     "ul.legend",
-    item("held", "holds a replica"),
-    up.size < nodes.length && item("unreached", "holds one, and does not answer"),
-    moves.length > 0 && item("coming", "gets one"),
+    item("held", "replica"),
+    up.size < nodes.length && item("unreached", "replica on a node that does not answer"),
+    moves.length > 0 && item("coming", "replica to be copied"),
     [...short].map(([live, some]) => item(`short-${live}`, `${words[live]} (${some.length})`)),
   );
 }

@@ -37,7 +37,7 @@ export function ringView({ health, name }) {
     card("Partitions", table, () => [
       heading(
         `${many(ring.replicas.length, "partition")}, each on ${many(ring.replicas[0].length, "node")}`,
-        "Point at one, or use the arrow keys",
+        "Point at a partition to see its nodes",
       ),
       drawing(ring, point),
     ]),
@@ -118,7 +118,7 @@ function lookup(ring, name) {
     h("li", hash ? `The first ${bits} bits are partition ${place}` : `Partition ${place}`),
     h(
       "li",
-      "The members have agreed on who holds it:",
+      "Its preference list:",
       h(
         "ul.stops",
         stops.map((stop) => stopLine(stop, ring)),
