@@ -7,7 +7,7 @@ uses them only if it needs two machines or more, so other requests pay nothing f
 from collections.abc import Iterable, Mapping
 
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadTally, Shortfall, Verdict, WriteTally, joined
+from dynamo.core.quorum import ReadTally, Shortfall, Tally, Verdict, WriteTally, joined
 
 
 class Confirms:
@@ -54,8 +54,8 @@ class Confirms:
         return Shortfall("node_confirms", self._needed, self._count(with_waiting=before_sending))
 
 
-class MachineWriteTally(WriteTally):
-    """Counts the machines that have stored a write, besides the nodes."""
+class _MachineTally(Tally):
+    """Tells `confirms` whom a request asks first."""
 
     confirms: Confirms
 
@@ -64,6 +64,10 @@ class MachineWriteTally(WriteTally):
         super().asked_all(slots)
         for node, stands_in_for in slots:
             self.confirms.asked(node, stands_in_for or node)
+
+
+class MachineWriteTally(_MachineTally, WriteTally):
+    """Counts the machines that have stored a write, besides the nodes."""
 
     def replaced(self, place: str, stand_in: str) -> None:
         super().replaced(place, stand_in)
@@ -89,16 +93,8 @@ class MachineWriteTally(WriteTally):
         return self.confirms.shortfall(before_sending=before_sending)
 
 
-class MachineReadTally(ReadTally):
+class MachineReadTally(_MachineTally, ReadTally):
     """Counts the machines that have answered a read, besides the nodes. "Not found" counts."""
-
-    confirms: Confirms
-
-    def asked_all(self, slots: Iterable[tuple[str, str | None]]) -> None:
-        slots = [*slots]
-        super().asked_all(slots)
-        for node, stands_in_for in slots:
-            self.confirms.asked(node, stands_in_for or node)
 
     def found(self, *, primary: bool, place: str = "") -> None:
         super().found(primary=primary, place=place)

@@ -110,7 +110,7 @@ class Shortfall(NamedTuple):
     got: int
 
 
-class _Tally:
+class Tally:
     """Counts the nodes that have not answered yet.
 
     `place` is the primary whose place the node takes: itself, or the one that it stands in for.
@@ -150,7 +150,7 @@ class _Tally:
         return self._waiting == 0
 
 
-class WriteTally(_Tally):
+class WriteTally(Tally):
     """Counts the copies of one write.
 
     The caller reports each node once with `asked`, then once with `stored` or `failed`.
@@ -212,7 +212,7 @@ class WriteTally(_Tally):
         return Shortfall("DW", max(quorum.dw, 1), nodes)
 
 
-class ReadTally(_Tally):
+class ReadTally(Tally):
     """Counts the answers to one read.
 
     The caller reports each node once with `asked`, then once with `found`, `missing` or `failed`.

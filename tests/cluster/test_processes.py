@@ -43,7 +43,17 @@ async def run(*arguments):
         return await command.ends(), command.said + await command.errors()
 
 
-async def test_a_process_that_dies_is_started_again_and_none_outlives_the_supervisor(tmp_path):
+async def test_even_a_paused_process_ends_with_a_supervisor_that_is_killed(tmp_path):
+    port = free_base_port(1)
+    async with serve(machine(tmp_path, "a", port), 1) as supervisor:
+        await supervisor.says(serving(1))
+        os.kill(pid_in(tmp_path / "a"), signal.SIGSTOP)
+        await supervisor.ends(signal.SIGKILL)
+        await eventually(lambda: is_free(port), within_s=30, what="the node ends")
+
+
+@pytest.mark.thorough
+async def test_a_process_that_dies_is_started_again(tmp_path):
     port = free_base_port(2)
     async with serve(machine(tmp_path, "a", port), 2) as supervisor:
         await supervisor.says(serving(2))
@@ -52,9 +62,7 @@ async def test_a_process_that_dies_is_started_again_and_none_outlives_the_superv
         async with Client([f"http://127.0.0.1:{port + 1}"]) as client:
             members = (await client.members())["members"]
         assert {one["node"]: one["machine"] for one in members} == {"a": "a", "a-2": "a"}
-        os.kill(pid_in(tmp_path / "a"), signal.SIGSTOP)
-        await supervisor.ends(signal.SIGKILL)
-        await eventually(lambda: is_free(port) and is_free(port + 1), within_s=30, what="all end")
+        assert await supervisor.ends(signal.SIGTERM) == 0
 
 
 @pytest.mark.thorough

@@ -84,6 +84,7 @@ def test_a_machine_that_lost_its_disk_is_refilled(lost):
     in_world(1, Options(nodes=9, seeds=3, shared=3), scenario)
 
 
+@pytest.mark.thorough
 def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     async def scenario(world):
         await asyncio.gather(*map(world.start, ["n1", "n4", "n2", "n5"]))
@@ -95,7 +96,9 @@ def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     in_world(1, Options(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
 
 
-@pytest.mark.parametrize("settings", [{"machine": "n1"}, {"weight": 0}])
+@pytest.mark.parametrize(
+    "settings", [{"machine": "n1"}, pytest.param({"weight": 0}, marks=pytest.mark.thorough)]
+)
 def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(settings):
     async def scenario(world):
         await at_level_1(world)
