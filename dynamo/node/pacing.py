@@ -8,8 +8,11 @@ second is adapted after every window, so that 1 % of the requests take longer th
     no request above the target    20 % more
     1 % of them                    the same rate
     more                           less for each further per cent, down to a quarter
-    hardly any requests            the maximum rate, because no client is affected
+    light traffic                  the maximum rate, because it leaves the node nearly idle
     no background work             less, down to the initial rate: overload would be noticed late
+
+Light traffic has too few requests for a percentile. It ends at once, with the initial rate, when a
+window has enough of them, or when one takes longer than the highest target.
 
 The target is 1.5 times the 99th percentile without background work, within limits. That differs by
 a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in 5.5, in
@@ -32,9 +35,12 @@ WINDOW_S = 0.5
 """Duration of a window: long enough for some hundred requests under load."""
 
 SAMPLES_MIN = 20
-WINDOW_S_MAX = 3.0
-"""With few requests, a window continues until there are enough for a 99th percentile. If there are
-too few after `WINDOW_S_MAX`, the node counts as idle."""
+"""With few requests, a window continues until there are enough for a 99th percentile."""
+
+LIGHT_WINDOWS = 6
+LIGHT_REQUESTS_MAX = 45
+"""Traffic is light below so many requests in so many windows: 15 a second. That is far below the
+rate which ends it, so that chance seldom does."""
 
 RATE_MIN = 20.0
 RATE_START = 50.0
@@ -100,7 +106,9 @@ class Pacer(Part):
         self._latencies_s: list[float] = []
         self._window_s = self._window_units = 0.0
         self._units_before = 0.0
-        self._is_idle = False
+        self._is_light = False
+        self._requests = 0  # in this window; one above the highest target counts as many
+        self._recent_requests: deque[int] = deque(maxlen=LIGHT_WINDOWS)
         self._lull_latencies_s: list[float] = []
         self._lull_until_s = 0.0
         self._is_lull = False
@@ -134,10 +142,19 @@ class Pacer(Part):
         """The highest 99th percentile of latencies that background work may cause."""
         return min(max(TARGET_FACTOR * self.quiet_p99_s, TARGET_S_MIN), self._p99_s_max)
 
+    @property
+    def burst(self) -> float:
+        """The units that may be done at once."""
+        return self.rate * _BURST_S
+
     def observe(self, latency_s: float) -> None:
         """Record the latency of a client's request."""
-        if self._is_idle:
-            self._is_idle = False
+        self._requests += 1 if latency_s <= self._p99_s_max else LIGHT_REQUESTS_MAX
+        if self._is_light:
+            if self._requests < SAMPLES_MIN:
+                return
+            self._is_light = False
+            self._recent_requests.clear()
             self.rate = RATE_START
         latencies_s = self._lull_latencies_s if self._is_lull else self._latencies_s
         if len(latencies_s) < _SAMPLES_MAX:
@@ -173,7 +190,7 @@ class Pacer(Part):
 
     def _end_s(self, begin_s: float, units: float) -> float:
         """When some work is paid for: at the lowest rate during a lull, and the rest after it."""
-        if self._is_idle or not self._is_lull:
+        if self._is_light or not self._is_lull:
             return begin_s + units / self.rate
         lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
         return begin_s + lull_units / RATE_MIN + (units - lull_units) / self.rate
@@ -185,7 +202,14 @@ class Pacer(Part):
         await asyncio.sleep(next_window * WINDOW_S - wall_s)
         lull_windows = max(LULL_WINDOWS - next_window % CYCLE_WINDOWS, 0)
         units, self._units_before = self.units - self._units_before, self.units
-        if not self._is_lull:
+        self._recent_requests.append(self._requests)
+        self._requests = 0
+        recent = self._recent_requests
+        if self._is_light or (len(recent) == LIGHT_WINDOWS and sum(recent) < LIGHT_REQUESTS_MAX):
+            self._is_light = True
+            self.rate = RATE_MAX
+            self._clear_window()
+        elif not self._is_lull:
             self._end_window(units)
         elif not lull_windows and len(self._lull_latencies_s) >= LULL_SAMPLES_MIN:
             self._learn_quiet(_p99_s(sorted(self._lull_latencies_s)))
@@ -194,18 +218,15 @@ class Pacer(Part):
         self._lull_until_s = self._clock_s() + lull_windows * WINDOW_S
 
     def _end_window(self, units: float) -> None:
-        window_s = self._window_s = self._window_s + WINDOW_S
-        units = self._window_units = self._window_units + units
-        enough = len(self._latencies_s) >= SAMPLES_MIN
-        if not enough and window_s < WINDOW_S_MAX:
-            return
-        latencies_s, self._latencies_s = self._latencies_s, []
+        self._window_s += WINDOW_S
+        self._window_units += units
+        if len(self._latencies_s) >= SAMPLES_MIN:
+            self._adapt(sorted(self._latencies_s), self._window_units, self._window_s)
+            self._clear_window()
+
+    def _clear_window(self) -> None:
+        self._latencies_s = []
         self._window_s = self._window_units = 0.0
-        if enough:
-            self._adapt(sorted(latencies_s), units, window_s)
-        else:
-            self._is_idle = True
-            self.rate = RATE_MAX
 
     def _adapt(self, latencies_s: Sequence[float], units: float, window_s: float) -> None:
         """Adapt the rate to the sorted latencies and the amount of background work in a window."""

@@ -114,16 +114,34 @@ def test_a_window_continues_until_there_are_enough_requests() -> None:
     assert after == max(RATE_START / 4, RATE_MIN)
 
 
-def test_the_first_request_resets_the_rate() -> None:
-    async def main(loop: VirtualLoop) -> float:
+@pytest.mark.parametrize("latencies_s", [[0.01] * SAMPLES_MIN, [0.11]])
+def test_many_requests_or_a_very_slow_one_reset_the_rate_at_once(latencies_s):
+    async def main(loop):
         pacer = _pacer(loop)
         for _ in range(20):
             await pacer.step()
-        assert pacer.rate == RATE_MAX
-        pacer.observe(0.01)
+        for latency_s in latencies_s:
+            assert pacer.rate == RATE_MAX
+            pacer.observe(latency_s)
         return pacer.rate
 
     assert simulate(main) == RATE_START
+
+
+@pytest.mark.parametrize(("latency_s", "rate"), [(0.01, RATE_MAX), (0.11, RATE_MIN)])
+@pytest.mark.parametrize("requests", [1, 7])
+def test_light_traffic_leaves_the_maximum_rate_unless_it_is_very_slow(requests, latency_s, rate):
+    async def main(loop):
+        pacer, rates = _pacer(loop), []
+        for _ in range(5 * CYCLE_WINDOWS):
+            for _ in range(requests):
+                pacer.observe(latency_s)
+            rates.append(pacer.rate)
+            pacer.units += pacer.rate
+            await pacer.step()
+        return set(rates[3 * CYCLE_WINDOWS :])
+
+    assert simulate(main) == {rate}
 
 
 def test_the_rate_does_not_rise_if_it_is_not_used() -> None:
