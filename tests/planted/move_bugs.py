@@ -39,7 +39,10 @@ def a_replica_behind_answers_without_learning():
 
 
 def reads_ask_only_the_old_set():
-    return replaced(reads, "read_tally", lambda right: lambda quorum, sets: right(quorum, sets[:1]))
+    def wrong(right):
+        return lambda quorum, sets, *others: right(quorum, sets[:1], *others)
+
+    return replaced(reads, "read_tally", wrong)
 
 
 def the_switch_does_not_wait():
