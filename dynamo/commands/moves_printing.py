@@ -20,6 +20,7 @@ def print_preview(preview: Preview, commit: str) -> None:
         headline += (
             f": {decimal(preview.moving_bytes)}, about {duration(preview.duration_s)}"
             f" if each node takes {decimal(preview.assumed_bytes_per_s)} a second"
+            f"{', as in earlier moves' if preview.is_pace_measured else ''}"
         )
     notes = [("less safe", risk) for risk in preview.risks]
     notes += [("note", note) for note in preview.notes]

@@ -14,10 +14,10 @@ import msgspec
 from dynamo.core.cluster.placement import Placement, SeatState
 from dynamo.core.cluster.zones import Site
 from dynamo.core.ids import NodeId
-from dynamo.core.moves.survey import Progress, Survey, copy_bytes, sources_of
+from dynamo.core.moves.survey import Progress, Survey, copy_bytes, measured_bytes_per_s, sources_of
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
-"""The pace of one node in a preview. The real one depends on the load; a status has it."""
+"""The pace of one node in a preview, until a node has measured its own."""
 
 State = Literal["waiting", "joining", "member", "leaving", "dead"]
 
@@ -113,7 +113,8 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     """What a plan does.
 
     `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
-    brings less than one may expect.
+    brings less than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the pace of
+    earlier moves of this cluster.
     """
 
     plan: str
@@ -125,6 +126,7 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     risks: list[str]
     notes: list[str] = []
     nodes: list[NodeShare]
+    is_pace_measured: bool = False
 
 
 def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
@@ -133,7 +135,9 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
     behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
     left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
     waits = _waits(survey, behind)
-    paces_s = {node: told[node].copy_s if node in told else 0.0 for node in left}
+    each_bytes, pace = copy_bytes(placement, told), measured_bytes_per_s(told)
+    earlier_s = each_bytes / pace if pace else 0.0  # counts until a node has made its first copy
+    paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
     is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
     reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
     paused = [node for node, seat in placement.members.items() if seat.state is SeatState.WAITS]
@@ -142,7 +146,7 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
         copies=sum(map(len, placement.wanted)),
         copies_moving=left.total(),
         copies_done=placement.copies_done + _incoming(placement).total() - left.total(),
-        bytes_left=left.total() * copy_bytes(placement, told),
+        bytes_left=left.total() * each_bytes,
         left_s=round(max(left[node] * paces_s[node] for node in left), 1) if is_steady else None,
         waiting=sorted([*survey.strangers, *paused]),
         waits=waits,
@@ -161,13 +165,16 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, Progress]) -> Preview:
     """What it means if `after` is decided."""
     incoming, each_bytes = _incoming(after), copy_bytes(after, told)
+    measured = measured_bytes_per_s(told)
+    bytes_per_s = measured or ASSUMED_BYTES_PER_S
     return Preview(
         plan=plan,
         copies=sum(map(len, after.wanted)),
         copies_moving=incoming.total(),
         moving_bytes=incoming.total() * each_bytes,
-        duration_s=round(max(incoming.values(), default=0) * each_bytes / ASSUMED_BYTES_PER_S, 1),
-        assumed_bytes_per_s=ASSUMED_BYTES_PER_S,
+        duration_s=round(max(incoming.values(), default=0) * each_bytes / bytes_per_s, 1),
+        assumed_bytes_per_s=bytes_per_s,
+        is_pace_measured=measured > 0,
         risks=_risks(after, told),
         notes=_notes(after),
         nodes=shares_of(after, told),

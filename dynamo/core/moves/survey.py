@@ -30,6 +30,8 @@ class Progress:
         born_ms: of its placement's cluster; None if it has none.
         copied: the moving partitions of which it has all that their old replicas had.
         copy_s: the time that it takes for one copy; 0.0 if it has not made any.
+        copy_bytes_per_s: its pace in its last large move; 0 if there was none. Release 0.1.0
+            ignores it.
         obstacle: why its part in a change failed last, as words that follow its name; or "".
         failing: the members that it cannot reach, or from which its last attempt to copy failed.
         is_empty: it leaves, holds nothing, and takes nothing any more.
@@ -46,6 +48,7 @@ class Progress:
     born_ms: int | None = None
     copied: frozenset[int] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
+    copy_bytes_per_s: Annotated[int, msgspec.Meta(ge=0)] = 0
     obstacle: Annotated[str, msgspec.Meta(max_length=OBSTACLE_CHARS_MAX)] = ""
     failing: frozenset[NodeId] = frozenset()
     is_empty: bool = False
@@ -78,6 +81,11 @@ def copy_bytes(placement: Placement, told: Mapping[NodeId, Progress]) -> int:
     """The size of one copy, by the median node: some may hold leftovers, or have lost a disk."""
     now = Counter(node for nodes in placement.replicas for node in nodes if node in told)
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
+
+
+def measured_bytes_per_s(told: Mapping[NodeId, Progress]) -> int:
+    """The pace of the median node among those that have measured theirs; 0 if none has."""
+    return median_low([*filter(None, (said.copy_bytes_per_s for said in told.values()))] or [0])
 
 
 def sources_of(placement: Placement, partition: int) -> list[NodeId]:

@@ -53,6 +53,15 @@ def test_there_is_no_estimate_before_the_first_copy():
     assert status_of(surveyed(REPLACING)).left_s is None
 
 
+def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
+    paces = {f"n{number}": {"copy_bytes_per_s": number * COPY_BYTES} for number in (1, 2, 3)}
+    survey = surveyed(REPLACING, **paces)
+    preview = preview_of("p", REPLACING, survey.told)
+    assert (preview.duration_s, preview.is_pace_measured) == (24 / 2, True)
+    assert status_of(survey).left_s == 24 / 2
+    assert status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
+
+
 def test_a_move_that_is_held_up_names_the_node_instead_of_an_estimate():
     stuck = {"copy_s": 2.0, "obstacle": "is full"}
     for silent, wait in ([], ("n5", 24, "is full")), (["n4"], ("n4", 24, "does not answer")):
