@@ -1,6 +1,7 @@
 """Measures a move of data onto a new node: its time, and what requests take before and during it.
 
     python -m tests.benchmarks.move [--megabytes 1000] [--value-bytes 10000] [--rate 200]
+    python -m tests.benchmarks.move --cpu [--megabytes 90] [--node-command 'OTHER/bin/dynamo']
 
 Three nodes are filled, so that a fourth has to copy the given amount. Meanwhile clients read and
 write values of 1 KiB in another bucket at fixed instants, from which their latency counts. The
@@ -8,29 +9,42 @@ nodes need more than five times the amount on the disk of the temporary director
 
 Each phase tells how much of the CPU was idle, and how much the host of a virtual machine took away
 (Linux). Phases in which it took different shares cannot be compared.
+
+With `--cpu` there are no clients. It tells the CPU time of all nodes for each key that moves, less
+what they use at rest: for the move, and for dropping the old copies. Each phase lasts until its
+changes are in LMDB. There are 16 partitions, so that each has many keys, as in a large store.
 """
 
 import argparse
 import asyncio
 import gc
 import itertools
+import shlex
 import tempfile
 import time
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from statistics import quantiles
 
 from dynamo.bench.interpreter import interpreter
 from dynamo.client.client import Client
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.backups import window_s
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
+from dynamo.local.node_process import COMMAND
+from dynamo.settings import Settings
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
 
 SHARE_OF_FOURTH = 3 / 4
 FOREGROUND_KEYS = 1000
 MOVE_S_MAX = 3600.0
+KEPT_S = window_s(ClusterConfig().stragglers_s_max)
+QUIET_S = 5.0
+"""A store that has not changed for so long has all that its log holds."""
 
 
 def _cpu_ticks():
@@ -91,16 +105,72 @@ async def _until_moved(client, node):
                 return
 
 
-async def _measure(cluster, client, options):
+async def _until_equal(client, what):
     async def is_equal():
         return (await client.divergence(keys_max=0))["equal"]
 
+    await eventually(is_equal, within_s=300, what=what)
+
+
+async def _fill(cluster, client, options):
     keys = round(options.megabytes * 1e6 / SHARE_OF_FOURTH / options.value_bytes)
     tell(f"{interpreter()}\nwriting {keys} values of {options.value_bytes} bytes")
     await bench(
         cluster.urls, keys=keys, value_bytes=options.value_bytes, w="all", warmup_s=0, duration_s=1
     )
-    await eventually(is_equal, within_s=300, what="all replicas are equal")
+    await _until_equal(client, "all replicas are equal")
+    return keys
+
+
+def _is_in_lmdb(cluster):
+    stores = cluster.data_dir.rglob("data.mdb")
+    return all(store.stat().st_mtime < time.time() - QUIET_S for store in stores)
+
+
+def _after(seconds):
+    end_s = time.monotonic() + seconds
+    return lambda _placement: time.monotonic() > end_s
+
+
+async def _cpu_during(cluster, client, is_over):
+    """The time until `is_over` holds of the placement and all is in LMDB, and its CPU time."""
+
+    def cpu_s():  # by the CPU clock of each process, which includes threads that have ended
+        return sum(time.clock_gettime(~node.pid << 3 | 2) for node in cluster.nodes.values())
+
+    began_s, before_s = time.monotonic(), cpu_s()
+    async with asyncio.timeout(MOVE_S_MAX):
+        while True:
+            await asyncio.sleep(1)
+            if is_over(await client.placement()) and _is_in_lmdb(cluster):
+                return time.monotonic() - began_s, cpu_s() - before_s
+
+
+async def _measure_cpu(cluster, client, options):
+    await _fill(cluster, client, options)
+    await cluster.add(adjust=lambda config: replace(config, join="ask"))
+    plan = await client.plan_changes({"join": ["n4"]})
+    await _cpu_during(cluster, client, _after(QUIET_S))
+    rest_s, resting_cpu_s = await _cpu_during(cluster, client, _after(20))
+    began_s = time.monotonic()
+    await client.commit_plan(plan["plan"])
+    phases = {"move": await _cpu_during(cluster, client, lambda now: not now["moving"])}
+    moved_s = time.monotonic()
+    await asyncio.sleep(began_s + KEPT_S - time.monotonic())
+    phases["drop"] = await _cpu_during(
+        cluster, client, _after(moved_s + KEPT_S + QUIET_S - time.monotonic())
+    )
+    stats = await client.each("stats")
+    assert not any(one["orphan_partitions"] for one in stats.values()), "old copies are left"
+    await _until_equal(client, "n4 holds what the others hold")
+    keys = stats["n4"]["move_keys_copied_total"]
+    for name, (took_s, cpu_s) in phases.items():
+        each_us = 1e6 * (cpu_s - took_s * resting_cpu_s / rest_s) / keys
+        tell(f"{name}: {each_us:.0f} µs of CPU for each of {keys} keys")
+
+
+async def _measure_latency(cluster, client, options):
+    keys = await _fill(cluster, client, options)
     gc.freeze()  # a full collection in this process would count as latency
     foreground = Foreground(client, options.rate)
     await foreground.during("warm-up", asyncio.sleep(options.before_s / 2))
@@ -117,7 +187,7 @@ async def _measure(cluster, client, options):
         f"{megabytes:.0f} MB in {took_s:.1f} s, {megabytes / took_s:.1f} MB/s;"
         f" p99 is {during_ms / before_ms:.2f} times what it was before"
     )
-    await eventually(is_equal, within_s=300, what="n4 holds what the others hold")
+    await _until_equal(client, "n4 holds what the others hold")
 
 
 async def main():
@@ -126,13 +196,24 @@ async def main():
     parser.add_argument("--value-bytes", type=int, default=10_000)
     parser.add_argument("--rate", type=float, default=200.0)
     parser.add_argument("--before-s", type=float, default=60.0)
+    parser.add_argument("--cpu", action="store_true")
+    parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
     options = parser.parse_args()
+    few = Settings(
+        cluster=ClusterConfig(partitions=16), node=NodeConfig(node_id="any", data_dir=Path())
+    )
     with tempfile.TemporaryDirectory() as directory:
         async with (
-            LocalCluster(Path(directory), nodes=3, base_port=free_base_port(4)) as cluster,
+            LocalCluster(
+                Path(directory),
+                nodes=3,
+                base_port=free_base_port(4),
+                shared=few if options.cpu else None,
+                command=options.node_command,
+            ) as cluster,
             Client(cluster.urls, timeout_s=60) as client,
         ):
-            await _measure(cluster, client, options)
+            await (_measure_cpu if options.cpu else _measure_latency)(cluster, client, options)
 
 
 if __name__ == "__main__":
