@@ -34,9 +34,11 @@ from dynamo.node.placement.voter import Voter
 from dynamo.node.stats import Counters
 from dynamo.node.stores import Stores
 from dynamo.node.sync.new_replicas import Copying
+from dynamo.node.sync.pace import Pace
 from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.refilling import Refilling
+from dynamo.node.sync.streaming import Streaming
 from dynamo.storage.engine import Engine
 
 log = logging.getLogger(__name__)
@@ -95,10 +97,14 @@ class Elasticity:
             disk_was_lost=stores.refill.disk_was_lost,
             has_witnesses=has_witnesses,
         )
-        copier = PartitionCopier(
-            view, stores.trees, stores.objects, pulling, send, call_timeout_s=timeout_s
+        streaming = Streaming(
+            view, stores.objects, pulling, pacer, message_bytes_max=config.siblings_bytes_max
         )
-        self.copying = Copying(view, copier, clock_s)
+        copier = PartitionCopier(
+            view, stores.trees, stores.objects, pulling, streaming, send, call_timeout_s=timeout_s
+        )
+        self._pace = Pace(engine, clock_s)
+        self.copying = Copying(view, copier, self._pace)
         self.leaving = Leaving(
             view,
             stores.trees,
@@ -123,6 +129,7 @@ class Elasticity:
             self.surveys,
             self.plans,
             self._steering,
+            streaming,
             Refilling(view, stores.refill, copier, counters),
             Inventory(
                 stores.trees,
@@ -148,7 +155,8 @@ class Elasticity:
             awaits_level=self._awaits_level,
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied),
-            copy_s=copying.copying_s / copying.copies if copying.copies else 0.0,
+            copy_s=self._pace.copy_s,
+            copy_bytes_per_s=self._pace.bytes_per_s,
             obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
             failing=copying.failing,
             is_empty=self.leaving.is_empty,

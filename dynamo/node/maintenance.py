@@ -147,6 +147,7 @@ class Maintenance:
             clock_s,
             keep_s=keep_moved_s,
             call_timeout_s=call_timeout_s,
+            page_bytes_max=self.pulling.page_bytes_max,
         )
         self.scrubbing = Scrubbing(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions

@@ -1,11 +1,14 @@
 """The port for tables that follow the objects, such as the index of the hash trees."""
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
 from dynamo.storage.engine import Operation
+
+UNREAD: Final = b"unread"
+"""Instead of the state of an object that is removed without being read."""
 
 
 class Change(msgspec.Struct, gc=False):
@@ -14,14 +17,16 @@ class Change(msgspec.Struct, gc=False):
     Attributes:
         place: of its record (`records.py`).
         key: encoded.
-        before: the encoded state until now; b"" if there is none.
+        before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
+        unread_digest: that of the state until now, if it is `UNREAD`.
     """
 
     place: bytes
     key: bytes
     before: bytes
     after: bytes
+    unread_digest: int = 0
 
 
 class Companion(Protocol):

@@ -22,6 +22,7 @@ from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
     after_prefix,
+    next_place,
     partition_prefix,
     place_of,
     unseal,
@@ -230,6 +231,41 @@ class ObjectReader:
             size_bytes += len(state)
             start = _next_place(prefix, key, is_live=bool(state) and shows_value(state))
         return found, False
+
+    def prefetch_range(
+        self,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        bytes_max: int,
+        on_done: Callable[[], None],
+    ) -> None:
+        """Prepare `read_range` for objects that are probably not in memory."""
+        self._engine.prefetch_range(_TABLE, start, stop, limit, bytes_max, on_done)
+
+    def read_range(
+        self, start: bytes, stop: bytes | None, limit: int, bytes_max: int
+    ) -> tuple[list[bytes], list[bytes], bytes]:
+        """The first objects from the place `start` to before `stop`, lost ones left out.
+
+        Returns:
+            At most `limit` keys, their states, and the place of the rest; b"" if there is none.
+            All but the last key and state have at most `bytes_max` bytes together.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        keys: list[bytes] = []
+        states: list[bytes] = []
+        for place, record in self._engine.scan(_TABLE, start, stop, limit, bytes_max):
+            if (row := self._unseal(place, record)) is not None:
+                keys.append(row[0])
+                states.append(row[1])
+            limit -= 1
+            bytes_max -= len(place) + len(record)
+            if bytes_max < 0 or not limit:
+                return keys, states, next_place(place)
+        return keys, states, b""
 
     def not_empty(self, partitions: Iterable[int]) -> list[int]:
         """Those of some partitions that have a durable record, readable or not.

@@ -15,7 +15,7 @@ hold it, and to remove its dots here would delete its value there.
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from dynamo.core.actors import Minter
@@ -31,7 +31,8 @@ from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import StorageError
 from dynamo.storage.collected import RecentlyCollected
-from dynamo.storage.companions import Change, Companion
+from dynamo.storage.companions import UNREAD, Change, Companion
+from dynamo.storage.dropped import DroppedBuckets
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import seal
@@ -80,6 +81,7 @@ class ObjectStore(ObjectReader):
         self._companions = [*companions, self.large]
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
+        self._dropped = DroppedBuckets(self._minter.renew)
 
     def _in_doubt(self, place: bytes) -> None:
         """A state is gone or an older one is back, so dots that were minted may be unknown here."""
@@ -190,8 +192,9 @@ class ObjectStore(ObjectReader):
             held = change.after
             if not held and change.place not in self._pending and self._is_missed(key):
                 self._lose(change.place)
+            self._dropped.before_write(change.place, key)
             state = decode_siblings(held)
-            # Minted only now: a loss found above has changed the actor.
+            # Minted only now: a loss or a drop found above has changed the actor.
             after = encode_siblings(update(state, *self._minter.mint()))
             if after != held:
                 change.after = after
@@ -232,6 +235,28 @@ class ObjectStore(ObjectReader):
             change.after = b""
         self._commit((change,), on_done, {})
         return is_expected
+
+    def drop(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:
+        """Remove objects that other nodes hold, in one commit and without reading them.
+
+        Args:
+            digests: of their durable states, read in this turn of the loop, by key.
+            on_done: called once they are durably gone.
+
+        Returns:
+            How many are removed. Those with a change on its way to the disk stay.
+
+        Raises:
+            Overloaded: too much waits for the disk; nothing was removed.
+            StorageError: the disk cannot be read.
+        """
+        changes = []
+        for key, digest in digests.items():
+            if (place := self._place(key)) not in self._pending:
+                self._dropped.add(place, key)
+                changes.append(Change(place, key, UNREAD, b"", digest))
+        self._commit(changes, on_done, {})
+        return len(changes)
 
     def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
         """Like `forget`, for a dead state that all replicas are about to forget."""

@@ -56,6 +56,11 @@ def after_prefix(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
+def next_place(place: bytes) -> bytes:
+    """The lowest place behind one."""
+    return place + b"\0" if len(place) < KEY_BYTES_MAX else after_prefix(place) or place
+
+
 def seal(place: bytes, key: bytes, payload: bytes) -> bytes:
     """The record of `key`, whose place is `place`."""
     if len(place) == KEY_BYTES_MAX:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import NamedTuple
 
 from dynamo.core.expiry import death_ms
-from dynamo.storage.companions import Change
+from dynamo.storage.companions import UNREAD, Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of
 
@@ -66,6 +66,14 @@ class KeyList:
             StorageError: the disk cannot be read.
         """
         return self._engine.count(self._table)
+
+    def has(self, place: bytes) -> bool:
+        """Whether the object at a place has a durable entry.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        return self.held > 0 and self._engine.get(self._table, place) is not None
 
     def partitions(self) -> Iterator[int]:
         """The partitions that have entries, in order, read as they are taken.
@@ -170,6 +178,10 @@ class TombstoneStore(KeyList):
         gone: list[tuple[bytes, KeyList | None]] = []  # places, with the list that each enters
         for change in changes:
             place, after = change.place, change.after
+            if change.before is UNREAD:
+                batch += [one.delete(change.key) for one in (self, self.expiring) if one.has(place)]
+                gone.append((place, None))
+                continue
             at_ms = death_ms(after) if after else None
             was_ms = death_ms(change.before) if change.before else None
             left = None if was_ms is None else self.expiring if was_ms else self

@@ -8,7 +8,8 @@ the keys below a leaf are listed from it.
 """
 
 import struct
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dynamo.core.merkle import digest_of, position_of
@@ -70,20 +71,26 @@ class TreeIndex:
         """The place of a key's entry; listings are in the order of places."""
         return place_in(self._partition_of(key), position_of(key), key)
 
-    def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Entry], bool]:
+    def page(
+        self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
+    ) -> tuple[list[Entry], bool]:
         """Durable entries of a partition behind a place, and whether more follow.
 
         Args:
             partition: which.
             after: a place in it; b"" for the first page.
             limit: at most this many.
+            bytes_max: of all keys but the last.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._scan(
-            after or partition_prefix(partition), after_prefix(partition_prefix(partition)), limit
-        )
+        prefix = partition_prefix(partition)
+        entries, more = self._scan(after or prefix, after_prefix(prefix), limit)
+        for count, entry in enumerate(entries[:-1], 1):
+            if (bytes_max := bytes_max - len(entry.key or b"")) < 0:
+                return entries[:count], True
+        return entries, more
 
     def span(
         self, partition: int, first: int, last: int, after: bytes, limit: int
@@ -116,6 +123,24 @@ class TreeIndex:
         place = self.place(key)
         record = self._engine.get(_TABLE, place)
         return None if record is None else _entry(place, record).digest
+
+    def digests(self, keys: Sequence[bytes]) -> list[int]:
+        """`digest` for each key, with 0 for None. One scan serves keys that follow each other.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        if not keys:
+            return []
+        stop = after_prefix(self.place(keys[-1])[:_PREFIX_BYTES])
+        near: dict[bytes, int] = {}
+        for place, record in self._engine.scan(_TABLE, self.place(keys[0]), stop, 2 * len(keys)):
+            try:
+                key, digest = unseal(place, _PREFIX_BYTES, record)
+            except Corrupted:
+                continue
+            near[key] = int.from_bytes(digest)
+        return [near.get(key) or self.digest(key) or 0 for key in keys]
 
     def is_right(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key is that of this state.

@@ -113,7 +113,9 @@ class Trees:
             key, place = change.key, change.place
             partition, position = place[0] << 8 | place[1], position_of(key)
             digest = state_digest(key, change.after)
-            toggled = digest ^ state_digest(key, change.before) if change.before else digest
+            toggled = digest
+            if change.before:
+                toggled ^= change.unread_digest or state_digest(key, change.before)
             place = place_in(partition, position, key)
             batch.append(entry_for(place, key, digest))
             toggles.append((key, partition, position, place, toggled, digest))

@@ -27,9 +27,9 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import Gate
 from dynamo.node.membership.refill import Refill
 from dynamo.rpc.messages.base import ANY_EPOCH, Request
-from dynamo.rpc.messages.sync import ListPartition, ListTreeKeys, ReadStates, ReadTrees
+from dynamo.rpc.messages.sync import ListPartition, ListTreeKeys, ReadRange, ReadStates, ReadTrees
 
-_COPYING: Final = (ReadTrees, ListTreeKeys, ListPartition, ReadStates)
+_COPYING: Final = (ReadTrees, ListTreeKeys, ListPartition, ReadRange, ReadStates)
 
 
 class Witnesses:

@@ -8,14 +8,14 @@ A node that keeps its place may leave that out, and does if its disk is full. Ea
 goes is replaced by one that has everything, so no write ends on fewer replicas than it had. Without
 this, full nodes that missed some writes would hold up the move that makes room on them.
 
-Nothing but the data is kept on disk. After a restart the node compares again, and fetches only what
-is still missing.
+Nothing but the data is kept on disk. After a restart the node compares again, and fetches what is
+still missing.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -26,7 +26,8 @@ from dynamo.core.moves.survey import sources_of
 from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.sync.partition_copier import PartitionCopier
+from dynamo.node.sync.pace import Pace
+from dynamo.node.sync.partition_copier import Cursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
@@ -45,14 +46,14 @@ class _Copy:
         is_new: whether this node is not among its old replicas.
         keeps_place: whether it is to hold no keys that it was not to hold before.
         all_sources: the nodes to compare with.
-        sources: those that are left, and the place after which the comparison goes on.
+        sources: those that are left, and how far the copy from each is.
     """
 
     stage: int
     is_new: bool
     keeps_place: bool
     all_sources: frozenset[NodeId]
-    sources: dict[NodeId, bytes]
+    sources: dict[NodeId, Cursor]
 
 
 class Copying(Part):
@@ -60,24 +61,17 @@ class Copying(Part):
 
     Attributes:
         obstacle: why the last attempt failed; "" if it did not.
-        copies: the partitions that were copied in the current or the last move.
-        copying_s: the time that these took, with the waits between waves.
     """
 
-    def __init__(
-        self, view: ClusterView, copier: PartitionCopier, clock_s: Callable[[], float]
-    ) -> None:
+    def __init__(self, view: ClusterView, copier: PartitionCopier, pace: Pace) -> None:
         self.obstacle = ""
-        self.copies = 0
-        self.copying_s = 0.0
         self._view = view
         self._copier = copier
-        self._clock_s = clock_s
+        self._pace = pace
         self._keys_copied = 0
         self._moving: dict[int, _Copy] = {}
         self._queued = 0
         self._failed: set[NodeId] = set()
-        self._timed_s = 0.0
         self._changed = asyncio.Event()
         view.on_placement.append(self._on_placement)
 
@@ -121,7 +115,7 @@ class Copying(Part):
                     and len(old) == len(nodes)
                     and me in old[: nodes.index(me) + 1]
                 )
-                left = dict.fromkeys(sources, b"")
+                left = {source: Cursor() for source in sources}
                 copy = _Copy(stage, me not in old, keeps_place, frozenset(sources), left)
             for node in placement.gone:
                 copy.sources.pop(node, None)
@@ -129,7 +123,7 @@ class Copying(Part):
         was_queued = self._queued
         self._queued = sum(me in placement.targets[partition] for partition in placement.queued)
         if (self._moving or self._queued) and not (before or was_queued):
-            self.copies, self.copying_s, self._timed_s = 0, 0.0, self._clock_s()
+            self._pace.begin()
         self._failed &= {node for copy in self._moving.values() for node in copy.sources}
         if not self._failed:
             self.obstacle = ""
@@ -157,7 +151,7 @@ class Copying(Part):
         await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
         if not self._changed.is_set() and len(self.copied) < len(self._moving):
             await asyncio.sleep(RETRY_S)
-            self._timed_s = self._clock_s()  # a stall says nothing about the pace
+            self._pace.stalled()
 
     async def _work(self, queue: deque[int]) -> None:
         while queue and not self._changed.is_set():
@@ -176,10 +170,7 @@ class Copying(Part):
                     self.obstacle = f"cannot copy from {source}: {error}"
                     log.debug("a copy is not complete yet", extra={"reason": self.obstacle})
             if copy.is_new and not copy.sources:
-                now_s = self._clock_s()
-                self.copies += 1
-                self.copying_s += now_s - self._timed_s
-                self._timed_s = now_s
+                self._pace.copied()
 
     async def _compare(self, partition: int, copy: _Copy, source: NodeId) -> None:
         """Fetch what a source has and this node lacks, unless the partition gets other sets.
@@ -188,9 +179,8 @@ class Copying(Part):
             DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
         while source in copy.sources and self._moving.get(partition) is copy:
-            pulled, last = await self._copier.copy_page(partition, source, copy.sources[source])
-            self._keys_copied += pulled
-            if last and source in copy.sources:
-                copy.sources[source] = last
-            else:
+            cursor = copy.sources[source]
+            fetched = await self._copier.copy_page(partition, source, cursor)
+            self._keys_copied += fetched
+            if cursor.is_done:
                 copy.sources.pop(source, None)

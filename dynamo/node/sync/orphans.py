@@ -4,6 +4,9 @@ An orphan is dropped only after every primary has confirmed it. Nearly always th
 and one question settles a page of keys. But a hint or a repair may arrive after its key has moved
 on, and be the only copy of a write.
 
+Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
+in the batch of its object, so a value is read only if it has to be sent.
+
 Keys that have just moved are kept for a while, because the backups of their new replicas may have
 been made a moment before these had them (`core/backups.py`).
 """
@@ -21,15 +24,22 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Handlers, Job, Part, answered_by
 from dynamo.node.stats import Counters
-from dynamo.node.sync.pulling import PAGE_BYTES_MAX, PAGE_KEYS_MAX, page_units
+from dynamo.node.sync.partition_pages import held_digests
+from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.tree_index import state_digest
 from dynamo.storage.trees import Trees
 
 log = logging.getLogger(__name__)
 
 CHECK_S = 2.0
+
+PAGE_KEYS_MAX = 1024
+COMMIT_KEYS_MAX = 256
+"""To read the digests of a page, or to drop the keys of a commit, takes the event loop 2 ms."""
+
+UNIT_KEYS = 64
+"""To drop so many is one unit of the pacer."""
 
 
 class Orphans(Part):
@@ -51,6 +61,7 @@ class Orphans(Part):
         *,
         keep_s: float,
         call_timeout_s: float,
+        page_bytes_max: int,
     ) -> None:
         self.obstacle = ""
         self._view = view
@@ -60,6 +71,7 @@ class Orphans(Part):
         self._pacer = pacer
         self._counters = counters
         self._call_timeout_s = call_timeout_s
+        self._bytes_max = page_bytes_max // 2
         self._clock_s = clock_s
         self._dropping: set[int] = set()  # its trees are ahead of the disk until the commit
         self._refusal = ""
@@ -68,11 +80,10 @@ class Orphans(Part):
         view.on_placement.append(lambda: self._ageing.append((clock_s() + keep_s, view.ring.epoch)))
 
     def handlers(self) -> Handlers:
-        return {
-            ReadDigests: answered_by(
-                lambda request: DigestsHeld([*map(self._digest, request.keys[:PAGE_KEYS_MAX])])
-            )
-        }
+        return {ReadDigests: answered_by(self._digests)}
+
+    def _digests(self, request: ReadDigests) -> DigestsHeld:
+        return DigestsHeld(held_digests(self._trees, self._objects, request.keys[:PAGE_KEYS_MAX]))
 
     def jobs(self) -> Mapping[str, Job]:
         return {"orphans": self.step}
@@ -140,49 +151,55 @@ class Orphans(Part):
             more = bool(after)
             for node in primaries:
                 confirmed = await self._confirmed_by(node, confirmed)
-            if self._view.ring.changed(partition) != stage:
-                return
-            # Without an `await` in between, so that at most one new actor is needed for all.
-            for key, digest in confirmed.items():
-                if (state := self._objects.get(key)) and state_digest(key, state) == digest:
-                    # If the commit fails, the key is found again.
-                    is_dropped = self._objects.forget(key, state, lambda _error: None)
-                    self._counters.orphans_handed_over += is_dropped
-            self._dropping.add(partition)
-            try:
-                await committed(self._trees.barrier)
-            finally:
-                self._dropping.clear()
+            keys = [*confirmed]
+            for start in range(0, len(keys), COMMIT_KEYS_MAX):
+                some = keys[start : start + COMMIT_KEYS_MAX]
+                await self._pacer.admit(len(some) / UNIT_KEYS)
+                if self._view.ring.changed(partition) != stage:
+                    return
+                await self._drop(partition, some, confirmed)
+
+    async def _drop(self, partition: int, keys: list[bytes], confirmed: dict[bytes, int]) -> None:
+        """Drop those that are still as confirmed. If a commit fails, its keys are found again."""
+        rows = zip(keys, self._trees.index.digests(keys), strict=True)
+        same = {key: digest for key, digest in rows if digest == confirmed[key]}
+        self._dropping.add(partition)
+        try:
+            # A removal needs free space too, and on a full disk only a small one may find it.
+            for page in [same] if self._objects.has_room else ({key: same[key]} for key in same):
+                self._counters.orphans_handed_over += self._objects.drop(page, lambda _error: None)
+            await committed(self._trees.barrier)
+        finally:
+            self._dropping.clear()
 
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
     ) -> tuple[dict[bytes, int], bytes]:
         """The digests of the next keys that have these primaries, and where more follow, if any."""
-        entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX)
-        fetched = asyncio.Event()
-        self._objects.prefetch([key for _, key, _ in entries if key], PAGE_BYTES_MAX, fetched.set)
-        await fetched.wait()
-        digests, size_bytes = {}, 0
+        entries, more = self._trees.index.page(partition, after, PAGE_KEYS_MAX, self._bytes_max)
+        readable = {key: digest for _, key, digest in entries if key and digest}
+        if len(readable) < len(entries):
+            self._trees.doubt([partition])
         replicas = self._view.placement.replicas[partition]
-        for place, key, _ in entries:
-            after = place
-            is_theirs = key and (self._view.primaries(key) or replicas) == primaries
-            if key and is_theirs and (state := self._objects.get(key)):
-                digests[key] = state_digest(key, state)
-                if (size_bytes := size_bytes + len(state)) > PAGE_BYTES_MAX:
-                    more = True
-                    break
-        await self._pacer.admit(page_units(len(entries), size_bytes))
-        return digests, after if more else b""
+        rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
+        digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)
+        await self._pacer.admit(len(entries) / COMMIT_KEYS_MAX)
+        return digests, entries[-1].place if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Those of some keys that a primary has, after it was sent the ones that differ."""
-        reply = await call(self._send, node, ReadDigests([*digests]), self._call_timeout_s)
-        if len(reply.digests) != len(digests):
-            raise ProtocolError("no answer to a read of digests")
+        keys = [*digests]
+        held: list[int] = []
+        count = len(keys)
+        while asked := keys[len(held) : len(held) + count]:
+            reply = await call(self._send, node, ReadDigests(asked), self._call_timeout_s)
+            count = len(reply.digests)  # release 0.1.0 answers for the first 32
+            if not 0 < count <= len(asked):
+                raise ProtocolError("no answer to a read of digests")
+            held += reply.digests
         return {
             key: ours
-            for (key, ours), theirs in zip(digests.items(), reply.digests, strict=True)
+            for (key, ours), theirs in zip(digests.items(), held, strict=True)
             if ours == theirs or await self._given(node, key)
         }
 
@@ -199,6 +216,3 @@ class Orphans(Part):
             log.debug("an orphan was refused", extra={"peer": node, "reason": str(error)})
             return False
         return state is not None
-
-    def _digest(self, key: bytes) -> int:
-        return 0 if self._objects.is_lost(key) else self._trees.index.digest(key) or 0

@@ -1,19 +1,45 @@
 """Fetches what another node holds of a partition and this one lacks, for moves and refills.
 
 Equal roots of the hash trees settle that with one message. Otherwise the other node lists its keys
-with their digests (`partition_pages.py`). It lists those of all buckets, so the result does not
-depend on which `n_val` it has heard of.
+with their digests (`partition_pages.py`), and those that differ are fetched. It lists the keys of
+all buckets, so the result does not depend on which `n_val` it has heard of.
+
+The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
+the sample's keys in some range of the disk, it streams that range (`streaming.py`) and then starts
+the list again. Level 1 has no streams.
 """
+
+from dataclasses import dataclass
+from itertools import compress
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
 from dynamo.node.calls import Send, call, committed
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, root_of
+from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
+from dynamo.node.sync.primaries import are_held_here
 from dynamo.node.sync.pulling import Pulling
-from dynamo.rpc.messages.sync import ListPartition, PartitionPage
+from dynamo.node.sync.streaming import Range, Streaming, range_to_stream
+from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
+
+
+@dataclass(slots=True)
+class Cursor:
+    """How far the copy of one partition from one source is.
+
+    Attributes:
+        is_sampled: it has been decided what to stream.
+        to_stream: what is left of that.
+        after: the place in the list after which the comparison goes on; b"" before the first.
+        is_done: this node has all that the source held.
+    """
+
+    is_sampled: bool = False
+    to_stream: Range | None = None
+    after: bytes = b""
+    is_done: bool = False
 
 
 class PartitionCopier:
@@ -25,6 +51,7 @@ class PartitionCopier:
         trees: Trees,
         objects: ObjectStore,
         pulling: Pulling,
+        streaming: Streaming,
         send: Send,
         *,
         call_timeout_s: float,
@@ -33,23 +60,35 @@ class PartitionCopier:
         self._trees = trees
         self._objects = objects
         self._pulling = pulling
+        self._streaming = streaming
         self._send = send
         self._call_timeout_s = call_timeout_s
 
-    async def copy_page(self, partition: int, source: NodeId, after: bytes) -> tuple[int, bytes]:
-        """Store what this node lacks of the page after a place; b"" is before the first.
+    async def copy_page(self, partition: int, source: NodeId, cursor: Cursor) -> int:
+        """Store what this node lacks of the next page, and advance the cursor.
 
         Returns:
-            The number of keys fetched, and the place after which more follow; b"" at the end.
+            The number of keys fetched.
 
         Raises:
-            DynamoError: the source or the disk failed.
+            DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
-        page = await self._listed(partition, source, after)
-        listed = zip(page.keys, page.digests, strict=True)
-        lacking = [key for key, digest in listed if self._lacks(key, digest)]
+        if not self._objects.has_room:  # each key of a page that fails has to be checked
+            cursor.is_sampled, cursor.to_stream = True, None
+        if cursor.to_stream is not None:
+            fetched, cursor.to_stream = await self._streaming.fetch_page(source, cursor.to_stream)
+            return fetched
+        page = await self._listed(partition, source, cursor.after)
+        are_lacking = self._are_lacking(page)
         await self._pulling.pause(len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
-        return await self._pulling.pull(source, lacking), page.last
+        if not cursor.is_sampled and self._view.level >= ReadRange.level:
+            cursor.to_stream = range_to_stream(partition, zip(page.keys, are_lacking, strict=True))
+        cursor.is_sampled = True
+        if cursor.to_stream is not None:
+            return 0
+        fetched = await self._pulling.pull(source, [*compress(page.keys, are_lacking)])
+        cursor.after, cursor.is_done = page.last, not page.last
+        return fetched
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
         trees = self._trees.trees_of(partition)
@@ -67,8 +106,7 @@ class PartitionCopier:
                 raise NotReady("the hash trees are being loaded")
         return page
 
-    def _lacks(self, key: bytes, digest: int) -> bool:
-        if self._trees.index.digest(key) == digest and not self._objects.is_lost(key):
-            return False
-        primaries = self._view.primaries(key)
-        return self._view.me in primaries or not primaries
+    def _are_lacking(self, page: PartitionPage) -> list[bool]:
+        ours = held_digests(self._trees, self._objects, page.keys)
+        rows = zip(are_held_here(self._view, page.keys), ours, page.digests, strict=True)
+        return [is_held_here and digest != theirs for is_held_here, digest, theirs in rows]

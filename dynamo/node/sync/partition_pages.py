@@ -1,5 +1,6 @@
 """Tells the new replicas of a partition what this node holds of it (`new_replicas.py`)."""
 
+from collections.abc import Sequence
 from functools import reduce
 from operator import xor
 from typing import Final
@@ -8,6 +9,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
+from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
 
 PAGE_KEYS_MAX: Final = 256
@@ -50,20 +52,28 @@ class Inventory(Part):
             self._trees.barrier(respond)
 
     def _page(self, request: ListPartition) -> PartitionPage:
-        entries, more = self._trees.index.page(request.partition, request.after, PAGE_KEYS_MAX)
-        keys, digests, last, size_bytes = [], [], b"", 0
-        for place, key, digest in entries:
+        entries, more = self._trees.index.page(
+            request.partition, request.after, PAGE_KEYS_MAX, self._page_bytes_max // 2
+        )
+        keys, digests = [], []
+        for _, key, digest in entries:
             if key is None or digest is None:
                 self._trees.doubt([request.partition])
                 raise NotReady(f"the index of partition {request.partition} is being repaired")
             keys.append(key)
             digests.append(digest)
-            last, size_bytes = place, size_bytes + len(key)
-            if size_bytes > self._page_bytes_max // 2:
-                more = True
-                break
         pause_ms = self._pacer.charge_ms(len(keys) / PAGE_KEYS_MAX)
-        return PartitionPage(keys, digests, last if more else b"", pause_ms)
+        return PartitionPage(keys, digests, entries[-1].place if more else b"", pause_ms)
+
+
+def held_digests(trees: Trees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
+    """The digest of each key's durable copy; 0 if there is no readable one. Reads only the index.
+
+    Raises:
+        StorageError: the disk cannot be read.
+    """
+    indexed = zip(keys, trees.index.digests(keys), strict=True)
+    return [0 if objects.is_lost(key) else digest for key, digest in indexed]
 
 
 def root_of(trees: Trees, partition: int) -> int:

@@ -8,15 +8,16 @@ how long to wait before the next request.
 """
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import Corrupted, DynamoError, ProtocolError, StorageError
+from dynamo.errors import Corrupted, DynamoError, ProtocolError
 from dynamo.node.calls import Send
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
-from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import MISSING, Held, ReplicaGet
 from dynamo.rpc.messages.sync import ReadStates, StatesHeld
 from dynamo.storage.objects import ObjectStore
@@ -31,6 +32,9 @@ it takes the latency in its lulls as normal, and permits more on top."""
 
 PAUSE_S_MAX: Final = 10.0
 """The longest pause that a peer can ask for."""
+
+_States = list[tuple[bytes, bytes]]
+"""Encoded keys with their states."""
 
 
 class Pulling(Part):
@@ -74,10 +78,10 @@ class Pulling(Part):
             state = self._objects.get(key) or MISSING
             if size_bytes + len(state) > self.page_bytes_max:
                 # A large state is charged now, and fetched by itself.
-                return StatesHeld(states, self._pacer.charge_ms(_units(states or [state])))
+                return StatesHeld(states, self._pacer.charge_ms(state_units(states or [state])))
             size_bytes += len(state)
             states.append(state)
-        return StatesHeld(states, self._pacer.charge_ms(_units(states)))
+        return StatesHeld(states, self._pacer.charge_ms(state_units(states)))
 
     async def pull(self, peer: NodeId, keys: Sequence[bytes]) -> int:
         """Merge what a peer holds of these keys, durably. Returns of how many it held something.
@@ -87,72 +91,65 @@ class Pulling(Part):
         """
         pulled = start = 0
         while page := [*keys[start : start + PAGE_KEYS_MAX]]:
-            states, pause_ms = await self._merged(peer, page, ReadStates(page))
-            if not states:
-                try:
-                    states, _ = await self._merged(peer, page[:1], ReplicaGet(page[0], "", False))
-                except Corrupted:
-                    states = [MISSING]
+            held = await self.merged(peer, ReadStates(page), partial(_states_in, page))
+            states = held.states or [await self.pull_large(peer, page[0])]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
-            await self.pause(_units(states), pause_ms)
+            await self.pause(state_units(states), held.pause_ms)
         return pulled
+
+    async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
+        """`pull` for a state of any size, without a pause. Returns it, or `MISSING`."""
+
+        def states_in(held: Held) -> _States:
+            return [] if held.data == MISSING else [(key, held.data)]
+
+        try:
+            return (await self.merged(peer, ReplicaGet(key, "", False), states_in)).data
+        except Corrupted:
+            return MISSING
 
     async def pause(self, units: float, asked_ms: int) -> None:
         """Wait after some work, for as long as this node's pacer or the peer's asks."""
         if pause_ms := max(self._pacer.charge_ms(units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
-    async def _merged(
-        self, peer: NodeId, keys: Sequence[bytes], request: Request[Any]
-    ) -> tuple[list[bytes], int]:
-        """The states that came, once they are on disk, and the pause that the peer asks for."""
-        ended = asyncio.Event()
-        errors: list[DynamoError] = []
-        page = StatesHeld([], 0)
-        awaited = 1
+    async def merged(
+        self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States]
+    ) -> R:
+        """Ask a peer, and return its reply once the states in it are merged and on disk.
 
-        def stored(error: StorageError | None) -> None:
-            nonlocal awaited
-            awaited -= 1
-            if error is not None:
-                errors.append(error)
-            if not awaited:
-                ended.set()
+        Raises:
+            DynamoError: the peer did not answer, a state does not decode, or the disk refused.
+        """
+        ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
 
-        def on_reply(_node: NodeId, reply: Held | StatesHeld | DynamoError) -> None:
-            nonlocal page, awaited
+        def end(outcome: R | DynamoError) -> None:
+            if not ended.done():  # otherwise the caller was cancelled
+                ended.set_result(outcome)
+
+        def on_reply(_node: NodeId, reply: R | DynamoError) -> None:
+            if isinstance(reply, DynamoError):
+                end(reply)
+                return
             try:
-                page = _page_in(reply, len(keys))
-                for key, state in zip(keys, page.states, strict=False):
-                    if state != MISSING:
-                        self._objects.merge(key, state, stored)
-                        awaited += 1
+                self._objects.merge_page(states_in(reply), lambda error: end(error or reply))
             except DynamoError as error:
-                errors.append(error)
-            stored(None)
+                end(error)
 
         self._send(peer, request, self._call_timeout_s, on_reply)
-        await ended.wait()
-        if errors:
-            raise errors[0]
-        return page.states, page.pause_ms
+        outcome = await ended
+        if isinstance(outcome, DynamoError):
+            raise outcome
+        return outcome
 
 
-def _page_in(reply: Held | StatesHeld | DynamoError, keys: int) -> StatesHeld:
-    if isinstance(reply, DynamoError):
-        raise reply
-    if isinstance(reply, Held):
-        return StatesHeld([reply.data], 0)
-    if len(reply.states) > keys:
-        raise ProtocolError(f"{len(reply.states)} states are no answer for {keys} keys")
-    return reply
+def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:
+    if len(held.states) > len(keys):
+        raise ProtocolError(f"{len(held.states)} states are no answer for {len(keys)} keys")
+    return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
 
 
-def _units(states: Sequence[bytes]) -> float:
-    return page_units(len(states), sum(map(len, states)))
-
-
-def page_units(keys: int, size_bytes: int) -> float:
-    """The units of the pacer for reading or storing so many keys, of this size together."""
-    return max(keys / PAGE_KEYS_MAX, size_bytes / UNIT_BYTES)
+def state_units(states: Sequence[bytes]) -> float:
+    """The units of the pacer for reading or storing these states."""
+    return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / UNIT_BYTES)

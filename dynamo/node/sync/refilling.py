@@ -11,7 +11,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.sync.partition_copier import PartitionCopier
+from dynamo.node.sync.partition_copier import Cursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
@@ -48,16 +48,16 @@ class Refilling(Part):
     async def _copy(self, partition: int, source: NodeId) -> bool:
         """Returns whether this node has all that the source held of the partition."""
         stage = self._view.placement.born_ms, self._view.ring.changed(partition)
-        after = b""
+        cursor = Cursor()
         while self._copied_at.get((source, partition)) != stage:
             if source not in self._view.reachable:
                 return False
             try:
-                pulled, after = await self._copier.copy_page(partition, source, after)
+                pulled = await self._copier.copy_page(partition, source, cursor)
             except DynamoError as error:
                 log.debug("a partition is not refilled yet", extra={"reason": str(error)})
                 return False
             self._counters.exchange_keys_pulled += pulled
-            if not after:
+            if cursor.is_done:
                 self._copied_at[source, partition] = stage
         return True

@@ -103,7 +103,7 @@ class DigestsHeld(Reply):
     """The digests of a node's copies, which are on its disk.
 
     Attributes:
-        digests: for each key asked for; 0 if the node has no readable copy.
+        digests: for the first of the keys asked for; 0 if the node has no readable copy.
     """
 
     digests: Items[int]
@@ -151,4 +151,38 @@ class ListPartition(Request[PartitionPage]):
     partition: int
     root: int
     after: bytes
+    epoch: int
+
+
+@reply(98)
+class RangePage(Reply):
+    """The first copies of a range, in the order of the disk. Unreadable ones are left out.
+
+    Attributes:
+        keys: encoded keys.
+        states: encoded; the last is `MISSING` if it is too large for a page.
+        rest: the place at which the next page starts; b"" on the last page.
+        pause_ms: as in `StatesHeld`.
+    """
+
+    keys: Items[bytes]
+    states: Items[bytes]
+    rest: bytes
+    pause_ms: int
+
+
+@request(36, fence=Fence.KNOWN, is_write=False, level=2)
+class ReadRange(Request[RangePage]):
+    """Reads the peer's copies at a range of places (`storage/records.py`).
+
+    Attributes:
+        start: the first place.
+        stop: the place before which the range ends; b"": the end of the table.
+        bytes_max: about how large the page may be.
+        epoch: of the sender's placement.
+    """
+
+    start: bytes
+    stop: bytes
+    bytes_max: int
     epoch: int

@@ -18,7 +18,7 @@ from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import place_of, seal, unseal_in_steps
 from dynamo.storage.trees import Trees
-from tests.unit.storage.samples import A, B, Opened, key, objects_read_on_loop, state
+from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
 
 KEY = key(b"k")
 LARGE = state(A, bytes(LARGE_BYTES_MIN))
@@ -57,6 +57,13 @@ async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
     assert opened.store.clock(KEY) == clock
     opened.disk.apply(Put(Table.META, place, old))
     assert opened.store.clock(KEY) == clock != clock_of(LARGE)
+
+
+async def test_a_large_object_is_dropped_with_its_head_and_is_not_read_for_it(opened):
+    on_loop, told = objects_read_on_loop(opened.engine), Told()
+    opened.store.drop({KEY: 1}, told)
+    assert await told.error() is None
+    assert (opened.disk.scan(Table.META, b"large:", b"large;", 10), on_loop) == ([], [])
 
 
 async def test_a_damaged_large_object_is_not_served_and_then_shows_no_clock(opened):

@@ -238,6 +238,26 @@ async def test_every_start_has_an_actor_of_its_own():
     assert await actor_of_a_write(opened) != await actor_of_a_write(Opened(opened.disk))
 
 
+async def test_a_drop_changes_the_actor_only_before_a_write_of_its_bucket():
+    opened = Opened()
+    (before,) = decode_siblings(await opened.write(K, blind(b"1"))).entries
+    told = Told()
+    assert opened.store.drop({K: 1}, told) == 1
+    assert await told.error() is None
+    assert opened.store.get(K) is None
+    assert before in decode_siblings(await opened.write(key(b"k", b"other"), blind(b"1"))).entries
+    (after,) = decode_siblings(await opened.write(K, blind(b"2"))).entries
+    assert before != after == await actor_of_a_write(opened)
+
+
+async def test_drops_in_more_buckets_than_are_remembered_change_the_actor(monkeypatch):
+    monkeypatch.setattr("dynamo.storage.dropped.BUCKETS_MAX", 2)
+    opened = Opened()
+    before = await actor_of_a_write(opened)
+    opened.store.drop({key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, Told())
+    assert await actor_of_a_write(opened) != before
+
+
 async def test_a_failed_commit_changes_the_actor():
     opened = Opened()
     before = await actor_of_a_write(opened)

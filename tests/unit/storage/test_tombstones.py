@@ -86,6 +86,17 @@ async def test_a_key_is_listed_from_its_deletion_to_its_next_value_or_its_end(na
     assert listed.list.held == 0
 
 
+@pytest.mark.parametrize("name", [K, LONG])
+async def test_a_key_that_is_dropped_unread_leaves_the_list_and_is_told_as_gone(name):
+    listed = Listed()
+    await listed.merge(name, deleted(A))
+    listed.gone.clear()
+    told = Told()
+    listed.store.drop({name: 1}, told)
+    await told.error()
+    assert (listed.list.held, len(listed.gone)) == (0, 1)
+
+
 async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
     listed = Listed()
     await listed.merge(K, deleted(A))

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.codec import clock_of
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Overloaded
+from dynamo.storage.engine import Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
@@ -87,6 +88,17 @@ async def test_what_is_forgotten_is_in_neither():
     assert await told.error() is None
     assert opened.root == 0
     assert opened.trees.index.page(PARTITION, b"", 10) == ([], False)
+
+
+async def test_digests_are_found_for_keys_in_any_order_and_not_for_missing_or_damaged_entries():
+    opened = Opened()
+    for name in KEYS[1:]:
+        await opened.merge(name, state(A, b"1"))
+    index = opened.trees.index
+    opened.disk.corrupt(Table.TREES, index.place(KEYS[1]), random.Random(1))
+    for names in KEYS, sorted(KEYS, key=index.place), KEYS[:3], []:
+        wanted = [digest_of(name, clock_of(state(A, b"1"))) * (name in KEYS[2:]) for name in names]
+        assert index.digests(names) == wanted
 
 
 async def test_the_tree_is_the_same_after_a_restart():

@@ -1,0 +1,60 @@
+"""Measures how fast this node copies, for the time left of a move and for previews of the next."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from dynamo.errors import Corrupted, Overloaded
+from dynamo.storage.engine import Engine, Put, Table
+from dynamo.storage.records import seal, unseal
+
+BYTES_MIN: Final = 16 * 2**20
+"""The time of a smaller move goes to votes and round trips, and says nothing about a large one."""
+
+_META_KEY: Final = b"move_pace"
+
+
+class Pace:
+    """The pace of the current or the last move, with the waits between its waves.
+
+    Attributes:
+        bytes_per_s: by which the store grew in the last move that was large enough, also before a
+            restart; 0 if there was none.
+    """
+
+    def __init__(self, engine: Engine, clock_s: Callable[[], float]) -> None:
+        self.bytes_per_s = 0
+        self._engine = engine
+        self._clock_s = clock_s
+        self._copies = self._held_bytes = 0
+        self._copying_s = self._timed_s = 0.0
+        with suppress(Corrupted):
+            _, stored = unseal(_META_KEY, 0, engine.get(Table.META, _META_KEY) or b"")
+            self.bytes_per_s = int.from_bytes(stored)
+
+    @property
+    def copy_s(self) -> float:
+        """The time for one partition; 0.0 before the first."""
+        return self._copying_s / self._copies if self._copies else 0.0
+
+    def begin(self) -> None:
+        """A move begins."""
+        self._copies, self._copying_s, self._timed_s = 0, 0.0, self._clock_s()
+        self._held_bytes = self._engine.size.held_bytes
+
+    def stalled(self) -> None:
+        """Leave out the time since the last partition."""
+        self._timed_s = self._clock_s()
+
+    def copied(self) -> None:
+        """A partition is complete."""
+        now_s = self._clock_s()
+        self._copies += 1
+        self._copying_s += now_s - self._timed_s
+        self._timed_s = now_s
+        grown_bytes = self._engine.size.held_bytes - self._held_bytes
+        if grown_bytes >= BYTES_MIN and self._copying_s:
+            self.bytes_per_s = int(grown_bytes / self._copying_s)
+            record = seal(_META_KEY, _META_KEY, self.bytes_per_s.to_bytes(8))
+            with suppress(Overloaded):  # the next partition stores it
+                self._engine.commit([Put(Table.META, _META_KEY, record)], lambda _error: None)

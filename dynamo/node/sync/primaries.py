@@ -1,0 +1,27 @@
+"""The primaries of a page of keys. Those of one partition and one bucket have the same."""
+
+from collections.abc import Iterable, Iterator
+
+from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.node.membership.cluster_view import ClusterView
+
+
+def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[NodeId, ...]]:
+    """`ClusterView.primaries` for encoded keys of one partition.
+
+    Raises:
+        CodecError: the first key of a bucket does not decode.
+    """
+    known: dict[bytes, tuple[NodeId, ...]] = {}
+    bucket = b""
+    for key in keys:
+        if not (bucket and key.startswith(bucket)):
+            bucket = key and prefixes_of(key)[0]
+            if bucket not in known:
+                known[bucket] = view.primaries(key)
+        yield known[bucket]
+
+
+def are_held_here(view: ClusterView, keys: Iterable[bytes]) -> list[bool]:
+    """For each key, whether this node is a primary, or may be one because its type is unknown."""
+    return [view.me in primaries or not primaries for primaries in primaries_of(view, keys)]

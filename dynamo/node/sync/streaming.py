@@ -1,0 +1,150 @@
+"""Copies a range of a partition in the order of the disk, in large pages of keys with their states.
+
+That takes a fraction of the work of listing keys and fetching them by name. A stream proves
+nothing: it may leave out any key, because a comparison follows (`partition_copier.py`).
+
+A thread reads each page from the disk first. The event loop then reads it from the system's cache
+and sends it in the same turn, as `pulling.py` requires.
+"""
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.errors import DynamoError, ProtocolError
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.pacing import Pacer
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.sync.primaries import are_held_here
+from dynamo.node.sync.pulling import UNIT_BYTES, Pulling, state_units
+from dynamo.rpc.messages.replicas import MISSING
+from dynamo.rpc.messages.sync import RangePage, ReadRange
+from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    after_prefix,
+    next_place,
+    partition_prefix,
+    place_of,
+)
+
+PAGE_KEYS_MAX: Final = 256
+PAGE_BYTES_MAX: Final = 512 * 1024
+"""To merge a page takes the event loop about 3 ms."""
+
+PAGE_BYTES_MIN: Final = 64 * 1024
+"""Pages are smaller while clients need the node, and on a link that is too slow for large ones."""
+
+_GAIN_MIN: Final = 1 / 16
+"""Of a sample. A range that gains less on it is probably chance."""
+
+
+class Range(NamedTuple):
+    """The places of objects from `start` to before `stop`; b"": to the end of the table."""
+
+    start: bytes
+    stop: bytes
+
+
+def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:
+    """The range in which the lacking keys outnumber the others by the most; None if by few.
+
+    It is all of a new partition, and the rest of one whose stream was interrupted.
+
+    Args:
+        partition: which.
+        sample: some of its encoded keys, drawn at random, each with whether it is lacking.
+    """
+    prefix = partition_prefix(partition)
+    rows = sorted((place_of(prefix, key), is_lacking) for key, is_lacking in sample)
+    stops = [*(place for place, _ in rows), after_prefix(prefix) or b""][1:]
+    best, best_gain = None, _GAIN_MIN * len(rows)
+    start, gain = prefix, 0
+    for (place, is_lacking), stop in zip(rows, stops, strict=True):
+        gain += 1 if is_lacking else -1
+        if gain < 0:
+            start, gain = next_place(place), 0
+        elif gain > best_gain:
+            best, best_gain = Range(start, stop), gain
+    return best
+
+
+class Streaming(Part):
+    """Fetches ranges from peers, and sends them theirs."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        objects: ObjectStore,
+        pulling: Pulling,
+        pacer: Pacer,
+        *,
+        message_bytes_max: int,
+    ) -> None:
+        self._view = view
+        self._objects = objects
+        self._pulling = pulling
+        self._pacer = pacer
+        self._page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max // 2)
+        self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
+
+    def handlers(self) -> Handlers:
+        return {ReadRange: self._on_read}
+
+    def _paced(self, size_bytes: int) -> int:
+        """The size of a page, or less if the pacer does not allow so much at once."""
+        return max(min(size_bytes, int(self._pacer.burst * UNIT_BYTES)), PAGE_BYTES_MIN)
+
+    # -- the source ------------------------------------------------------------------------------
+
+    def _on_read(self, request: ReadRange, asked: Asked) -> None:
+        start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
+        bytes_max = min(self._paced(request.bytes_max), self._page_bytes_max)
+
+        def respond() -> None:
+            try:
+                asked.respond(self._page(start, stop, bytes_max))
+            except DynamoError as error:
+                asked.respond(error)
+
+        self._objects.prefetch_range(start, stop, PAGE_KEYS_MAX, bytes_max, respond)
+
+    def _page(self, start: bytes, stop: bytes | None, bytes_max: int) -> RangePage:
+        keys, states, rest = self._objects.read_range(start, stop, PAGE_KEYS_MAX, bytes_max)
+        pause_ms = self._pacer.charge_ms(state_units(states))
+        if states and len(states[-1]) > self._page_bytes_max:
+            states[-1] = MISSING  # it is fetched by itself
+        return RangePage(keys, states, rest, pause_ms)
+
+    # -- the receiver ----------------------------------------------------------------------------
+
+    async def fetch_page(self, source: NodeId, wanted: Range) -> tuple[int, Range | None]:
+        """Store the first page of a range, durably. Returns its number of keys, and what is left.
+
+        Raises:
+            DynamoError: the source or the disk failed.
+        """
+        request = ReadRange(*wanted, self._paced(self._asked_bytes), self._view.ring.epoch)
+        try:
+            page = await self._pulling.merged(source, request, self._own_states)
+        except DynamoError:
+            self._asked_bytes = PAGE_BYTES_MIN
+            raise
+        self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
+        states, rest = [state for _, state in self._own_states(page)], page.rest
+        if last := page.keys[-1:]:
+            if not all(are_held_here(self._view, last)):  # nor is the rest of its bucket
+                bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
+                rest = rest and max(rest, after_prefix(bucket) or b"")
+            elif page.states[-1] == MISSING:
+                states.append(await self._pulling.pull_large(source, last[0]))
+        await self._pulling.pause(state_units(states), page.pause_ms)
+        # A damaged place on the source's disk may lead backwards. The comparison does the rest.
+        return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
+
+    def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
+        if len(page.keys) != len(page.states):
+            raise ProtocolError("not a page of keys with their states")
+        rows = zip(page.keys, page.states, are_held_here(self._view, page.keys), strict=True)
+        return [(key, state) for key, state, is_own in rows if is_own and state != MISSING]

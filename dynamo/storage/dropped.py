@@ -1,0 +1,45 @@
+"""Renews the actor before it writes a key that may have been dropped with its dots.
+
+Such a write would declare values gone that live on elsewhere (`core/actors.py`). Objects are
+dropped unread, so it is not known which had such dots. To renew the actor for each page would add
+an entry to the clock of every busy key each time. So this remembers in which buckets of which
+partitions objects were dropped, and renews it only before a write there: if they have moved back.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.ids import prefixes_of
+from dynamo.storage.records import PARTITION_BYTES
+
+BUCKETS_MAX: Final = 2**16
+"""Counted once in each partition; about 7 MB with short names. With more, the actor is renewed."""
+
+
+class DroppedBuckets:
+    """Where objects were dropped since this last renewed the actor. Keys are encoded."""
+
+    def __init__(self, renew: Callable[[], None]) -> None:
+        self._renew = renew
+        self._by_partition: dict[bytes, set[bytes]] = {}
+        self._count = 0
+
+    def add(self, place: bytes, key: bytes) -> None:
+        """The object at a place is being dropped."""
+        buckets = self._by_partition.setdefault(place[:PARTITION_BYTES], set())
+        if (bucket := prefixes_of(key)[0]) not in buckets:
+            buckets.add(bucket)
+            self._count += 1
+            if self._count > BUCKETS_MAX:
+                self._start_anew()
+
+    def before_write(self, place: bytes, key: bytes) -> None:
+        """The actor is about to mint a dot for the object at a place."""
+        buckets = self._by_partition.get(place[:PARTITION_BYTES])
+        if buckets and prefixes_of(key)[0] in buckets:
+            self._start_anew()
+
+    def _start_anew(self) -> None:
+        self._renew()
+        self._by_partition.clear()
+        self._count = 0

@@ -1,0 +1,209 @@
+"""A partition moves in pages of the disk, and its old copies are dropped by their index."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.ids import Bucket, encode_key
+from dynamo.errors import PeerLost
+from dynamo.node import pacing
+from dynamo.node.calls import committed
+from dynamo.node.peers.dispatch import Dispatch
+from dynamo.node.sync import orphans, streaming
+from dynamo.rpc.messages.sync import ReadDigests, ReadRange, ReadStates
+from dynamo.storage.engine import Table
+from dynamo.storage.records import partition_prefix
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.copies import holders, misplaced, unsettled, wrong_trees
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+from tests.unit.storage.samples import A, B, state
+
+pytestmark = pytest.mark.simulation
+
+TWO_PARTITIONS = Options(partitions=2, settings=replace(Options().settings, anti_entropy=False))
+KEYS = [key_of(f"k{number}") for number in range(700)]
+V = state(A, b"v")
+
+
+class Asked(Counter):
+    """Counts the requests between nodes by type. `change` may replace each one, or raise."""
+
+    def change(self, request):
+        return request
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    counted, handle = Asked(), Dispatch.handle
+
+    def count(dispatch, peer, request, *others):
+        counted[type(request)] += 1
+        handle(dispatch, peer, counted.change(request), *others)
+
+    monkeypatch.setattr(Dispatch, "handle", count)
+    return counted
+
+
+async def hold(world, names, keys, encoded=V):
+    async def store(node):
+        rows = [(encode_key(key), encoded) for key in keys]
+        await committed(lambda on_commit: node.stores.objects.merge_page(rows, on_commit))
+
+    await asyncio.gather(*(world.call(name, store) for name in names))
+
+
+async def filled(world, keys=KEYS):
+    await world.start_all()
+    await hold(world, world.names, keys)
+
+
+async def grown(world):
+    await world.start(world.add_machine())
+    await world.all_well()
+    assert "n4" in world.node("n1").ring.nodes
+
+
+async def all_in_place(world, keys=KEYS):
+    await until(lambda: not misplaced(world, keys), within_s=60, every_s=12)
+    assert not unsettled(world, keys)
+    assert not wrong_trees(world, keys)
+    assert all(len(holders(world, key)) == 3 for key in keys)
+
+
+def copied(world):
+    return world.node("n4").statistics.read()["move_keys_copied_total"]
+
+
+def held_by(world, name):
+    return world.machines[name].disk.scan(Table.OBJECTS, b"", None, len(KEYS))
+
+
+def test_a_new_replica_gets_each_key_once_and_asks_for_none_by_name(asked):
+    async def scenario(world):
+        await filled(world)
+        await grown(world)
+        assert copied(world) == len(held_by(world, "n4")) > 300
+        assert 0 < asked[ReadRange] < copied(world) / 50
+        await all_in_place(world)
+        assert not asked[ReadStates]
+        assert asked[ReadDigests] < copied(world) / 50
+
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_a_stream_goes_on_after_a_crash_where_it_was(asked):
+    async def scenario(world):
+        await filled(world)
+        await world.start(world.add_machine())
+        await until(lambda: copied(world) >= 64, within_s=10, every_s=0.0005)
+        world.crash("n4")
+        before = len(held_by(world, "n4"))
+        asked.clear()
+        await world.start_all()
+        lacking = len(held_by(world, "n4")) - before
+        assert 50 < lacking <= copied(world) < lacking + 10
+        assert not asked[ReadStates]
+
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_a_stream_gets_through_a_link_that_is_too_slow_for_large_pages(asked, monkeypatch):
+    def too_slow(request):
+        if type(request) is ReadRange and request.bytes_max > streaming.PAGE_BYTES_MIN:
+            asked[PeerLost] += 1
+            raise PeerLost("no answer in time")
+        return request
+
+    async def scenario(world):
+        await world.start_all()
+        await hold(world, world.names, KEYS[:40], state(A, bytes(20_000)))
+        await grown(world)
+        assert asked[PeerLost]
+        assert not unsettled(world, KEYS[:40])
+
+    asked.change = too_slow
+    monkeypatch.setattr(pacing, "RATE_START", pacing.RATE_MAX)
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_large_states_long_keys_and_what_one_source_cannot_read_arrive_too():
+    large, keys = KEYS[:6], [*KEYS[:20], *(key_of(f"{'k' * 600}{n}") for n in range(100))]
+
+    async def scenario(world):
+        await filled(world, keys)
+        await hold(world, world.names, large, state(B, bytes(streaming.PAGE_BYTES_MAX)))
+        for first, name in enumerate(world.names):
+            for place, _ in held_by(world, name)[first::20]:
+                world.machines[name].disk.corrupt(Table.OBJECTS, place, world.rng("rot"))
+        await grown(world)
+        ring, objects = world.node("n4").ring, world.node("n4").stores.objects
+        for key in map(encode_key, keys):
+            is_primary = "n4" in ring.placement.replicas[ring.partition_of(key)]
+            assert (objects.get(key) is not None) == is_primary
+
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_a_cluster_at_level_1_moves_and_drops_with_the_messages_of_that_level(asked):
+    def as_release_0_1_0(request):
+        return ReadDigests(request.keys[:32]) if type(request) is ReadDigests else request
+
+    async def scenario(world):
+        world.machines["n3"].level_max = 1
+        await filled(world, KEYS[:200])
+        await grown(world)
+        await all_in_place(world, KEYS[:200])
+        assert not asked[ReadRange]
+
+    asked.change = as_release_0_1_0
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dropped(monkeypatch):
+    confirmed_by, late = orphans.Orphans._confirmed_by, state(B, b"late")
+    written = set()
+
+    async def with_a_late_hint(it, node, digests):
+        confirmed = await confirmed_by(it, node, digests)
+        if len(written) < 3:  # two are durable at the drop, and the last is not yet
+            key, stored = next(key for key in digests if key not in written), asyncio.Event()
+            written.add(key)
+            it._objects.merge(key, late, lambda _error: stored.set())
+            if len(written) < 3:
+                await stored.wait()
+        return confirmed
+
+    async def scenario(world):
+        await filled(world, KEYS[:40])
+        await grown(world)
+        await all_in_place(world, KEYS[:40])
+        assert written
+        assert all(b"late" in world.node("n4").stores.objects.get(key) for key in written)
+
+    monkeypatch.setattr(orphans.Orphans, "_confirmed_by", with_a_late_hint)
+    in_world(1, TWO_PARTITIONS, scenario)
+
+
+def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
+    lone, later = ([key._replace(bucket=name) for key in KEYS[:20]] for name in (b"a", b"c"))
+
+    async def scenario(world):
+        await world.start_all()
+        bucket = Bucket(b"default", b"a")
+        await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": 1}))
+        await world.all_well()
+        owner, other, _ = world.node("n1").ring.placement.replicas[0]
+        await hold(world, [owner], lone, state(A, bytes(streaming.PAGE_BYTES_MAX)))
+        await hold(world, [owner], later)
+        [part] = [p for p in world.node(other).elasticity.parts if type(p) is streaming.Streaming]
+        whole = streaming.Range(partition_prefix(0), partition_prefix(1))
+        fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, whole))
+        assert not fetched
+        fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, rest))
+        assert (fetched, rest) == (len(held_by(world, other)), None)
+        assert fetched
+
+    in_world(1, TWO_PARTITIONS, scenario)
