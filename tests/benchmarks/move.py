@@ -2,6 +2,7 @@
 
     python -m tests.benchmarks.move [--megabytes 1000] [--value-bytes 10000] [--rate 200]
     python -m tests.benchmarks.move --cpu [--megabytes 90] [--node-command 'OTHER/bin/dynamo']
+    python -m tests.benchmarks.move --pacer [--rate 200]
 
 Three nodes are filled, so that a fourth has to copy the given amount. Meanwhile clients read and
 write values of 1 KiB in another bucket at fixed instants, from which their latency counts. The
@@ -13,6 +14,9 @@ Each phase tells how much of the CPU was idle, and how much the host of a virtua
 With `--cpu` there are no clients. It tells the CPU time of all nodes for each key that moves, less
 what they use at rest: for the move, and for dropping the old copies. Each phase lasts until its
 changes are in LMDB. There are 16 partitions, so that each has many keys, as in a large store.
+
+With `--pacer` there is only a pacer, on virtual time. It tells what that allows in five minutes to
+a move that delays no request, and could copy 100 MB a second.
 """
 
 import argparse
@@ -24,6 +28,7 @@ import tempfile
 import time
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import quantiles
@@ -35,9 +40,14 @@ from dynamo.core.backups import window_s
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
+from dynamo.node.pacing import Pacer
+from dynamo.node.sync.pulling import UNIT_BYTES
+from dynamo.node.sync.streaming import PAGE_BYTES_MAX
+from dynamo.node.tasks import Tasks
 from dynamo.settings import Settings
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
+from tests.simulation.support.loop import simulate
 
 SHARE_OF_FOURTH = 3 / 4
 FOREGROUND_KEYS = 1000
@@ -190,7 +200,28 @@ async def _measure_latency(cluster, client, options):
     await _until_equal(client, "n4 holds what the others hold")
 
 
-async def main():
+async def _paced_bytes_per_s(requests_per_s, loop):
+    pacer, rng, copied_bytes = Pacer(loop.time, p99_s_max=0.1), Random(1), 0
+
+    async def request():
+        await asyncio.sleep(rng.expovariate(requests_per_s))
+        pacer.observe(rng.lognormvariate(-6, 0.5))  # p50 2.5 ms, p99 8 ms
+
+    async def copy():
+        nonlocal copied_bytes
+        copied_bytes += PAGE_BYTES_MAX
+        pause_s = pacer.charge_ms(PAGE_BYTES_MAX / UNIT_BYTES) / 1000
+        await asyncio.sleep(max(pause_s, PAGE_BYTES_MAX / 100e6))
+
+    tasks = Tasks(tasks_max=3)
+    for job, duration_s in (pacer.step, 0), (request, 30), (copy, 300):
+        tasks.repeat(job, job.__name__)
+        await asyncio.sleep(duration_s)
+    await tasks.close()
+    return copied_bytes / 300
+
+
+def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--megabytes", type=float, default=1000.0)
     parser.add_argument("--value-bytes", type=int, default=10_000)
@@ -198,7 +229,15 @@ async def main():
     parser.add_argument("--before-s", type=float, default=60.0)
     parser.add_argument("--cpu", action="store_true")
     parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
+    parser.add_argument("--pacer", action="store_true")
     options = parser.parse_args()
+    if options.pacer:
+        tell(f"{simulate(partial(_paced_bytes_per_s, options.rate)) / 1e6:.0f} MB/s")
+    else:
+        asyncio.run(_in_cluster(options))
+
+
+async def _in_cluster(options):
     few = Settings(
         cluster=ClusterConfig(partitions=16), node=NodeConfig(node_id="any", data_dir=Path())
     )
@@ -217,4 +256,4 @@ async def main():
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    main()
