@@ -1,4 +1,4 @@
-"""`dynamo config`: prints sample settings, the files of `config/`.
+"""`dynamo config`: prints sample settings and deployment files, the files of `config/`.
 
 An installed package has them in `config-samples` in its own folder.
 """
@@ -15,17 +15,33 @@ _FILES: Final = next(
 NAMES: Final = tuple(
     sorted(str(file.relative_to(_FILES).with_suffix("")) for file in _FILES.rglob("*.toml"))
 )
+DEPLOYMENT_FILES: Final = (
+    "dynamo.service",
+    "haproxy.cfg",
+    "prometheus.yml",
+    "alerts.yml",
+    "dashboard.json",
+    "kubernetes.yaml",
+)
+"""Those that are of use without a clone of the repository."""
 
 
 @click.command(
     name="config",
-    epilog="\b\nExamples:\n  dynamo config > node.toml\n  dynamo config cluster > cluster.toml",
+    epilog="\b\nExamples:\n  dynamo config > node.toml\n  dynamo config cluster > cluster.toml"
+    "\n  dynamo config dynamo.service > /etc/systemd/system/dynamo.service",
 )
-@click.argument("name", type=click.Choice(NAMES), default="node")
+@click.argument(
+    "name", type=click.Choice(NAMES + DEPLOYMENT_FILES), default="node", metavar="[NAME]"
+)
 def config(name: str) -> None:
-    """Print sample settings.
+    """Print sample settings, or a file for a deployment.
 
     The default is `node`: all settings of one node, with defaults and meanings. `cluster` is for
-    `dynamo up`. The others are for three nodes that form a cluster.
+    `dynamo up`. `three-nodes/n1` to `three-nodes/n3` are for three nodes that form a cluster.
+
+    For a deployment there are `dynamo.service` (systemd), `haproxy.cfg`, `prometheus.yml`,
+    `alerts.yml`, `dashboard.json` (Grafana) and `kubernetes.yaml`.
     """
-    click.echo((_FILES / f"{name}.toml").read_bytes(), nl=False)
+    file = f"{name}.toml" if name in NAMES else name
+    click.echo((_FILES / file).read_bytes(), nl=False)

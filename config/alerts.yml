@@ -1,0 +1,53 @@
+# Alert rules for Prometheus, for one cluster that is scraped as the job "dynamo".
+# `critical` cannot wait; `warning` can wait for the morning.
+
+groups:
+  - name: dynamo
+    rules:
+      - alert: DynamoBad
+        expr: max(dynamo_verdict == 2)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Requests fail, or will with the next failure. `dynamo status` says what to do.
+
+      - alert: DynamoNoVerdict
+        expr: absent(dynamo_verdict < 3)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: No node serves, or Prometheus can scrape none.
+
+      - alert: DynamoWarning
+        expr: max(dynamo_verdict < 3) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has been unwell for 15 minutes. `dynamo status` says what to do.
+
+      - alert: DynamoNodeDown
+        expr: up{job="dynamo"} == 0 or dynamo_verdict == 3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not serve, or Prometheus cannot scrape it."
+
+      - alert: DynamoNodeRestarts
+        expr: changes(process_start_time_seconds{job="dynamo"}[30m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting. Its log has the reason."
+
+      - alert: DynamoFillsUp
+        expr: predict_linear(dynamo_store_free_bytes[6h], 2 * 86400) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will be full within two days. Add space or nodes."
+
+      - alert: DynamoUnprotected
+        expr: dynamo_unprotected == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Other machines reach {{ $labels.instance }} without a login or a certificate.

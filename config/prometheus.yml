@@ -1,0 +1,20 @@
+# Prometheus for the three locked nodes of docs/deployment.md. Scrape each node, and not the load
+# balancer. Paths are relative to this file.
+
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  # The rules and the dashboard expect this name, and one cluster.
+  - job_name: dynamo
+    scheme: https
+    tls_config:
+      ca_file: dynamo-ca.pem
+    basic_auth:
+      username: prometheus
+      password_file: dynamo-password
+    static_configs:
+      - targets: ["10.0.0.1:8098", "10.0.0.2:8098", "10.0.0.3:8098"]

@@ -1,0 +1,58 @@
+# For `promtool test rules`. ALERTS has the alerts that fire, so each case also shows which do not.
+
+rule_files: [../../config/alerts.yml]
+
+tests:
+  - name: a rolling restart wakes nobody
+    interval: 1m
+    input_series:
+      - {series: 'dynamo_verdict{instance="a"}', values: 0 3 0 1 1 0x60}
+      - {series: 'up{job="dynamo",instance="b"}', values: 1 1 1 0 0 1x60}
+      - {series: 'process_start_time_seconds{job="dynamo",instance="b"}', values: 1x4 2x60}
+      - {series: 'dynamo_store_free_bytes{instance="a"}', values: 1000000000-1000x65}
+      - {series: 'dynamo_unprotected{instance="a"}', values: 0x65}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[2h])', eval_time: 65m, exp_samples: []}
+
+  - name: a node without a verdict hides no bad one
+    interval: 1m
+    input_series:
+      - {series: 'dynamo_verdict{instance="a"}', values: 2x20}
+      - {series: 'dynamo_verdict{instance="b"}', values: 3x20}
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="DynamoBad"}', value: 1}]
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="DynamoBad"}', value: 1}
+          - {labels: '{alertname="DynamoWarning"}', value: 1}
+          - {labels: '{alertname="DynamoNodeDown",instance="b"}', value: 1}
+
+  - name: silence of all nodes is critical
+    interval: 1m
+    input_series:
+      - {series: 'dynamo_verdict{instance="a"}', values: 0 stale}
+      - {series: 'up{job="dynamo",instance="a"}', values: 1 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="DynamoNoVerdict"}', value: 1}
+          - {labels: '{alertname="DynamoNodeDown",instance="a"}', value: 1}
+
+  - name: troubles that the verdict does not have
+    interval: 1m
+    input_series:
+      - {series: 'dynamo_verdict{instance="a"}', values: 0x90}
+      - {series: 'process_start_time_seconds{job="dynamo",instance="a"}', values: 0+60x90}
+      - {series: 'dynamo_store_free_bytes{instance="b"}', values: 1000000-1000x90}
+      - {series: 'dynamo_unprotected{instance="c"}', values: 1x90}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="DynamoNodeRestarts",instance="a"}', value: 1}
+          - {labels: '{alertname="DynamoFillsUp",instance="b"}', value: 1}
+          - {labels: '{alertname="DynamoUnprotected",instance="c"}', value: 1}

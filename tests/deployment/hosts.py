@@ -1,0 +1,94 @@
+"""Hosts in network namespaces of their own, on a switch that leads nowhere else. Needs root."""
+
+import os
+import subprocess
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+
+
+def run(*command, **options):
+    """What a command prints. It must succeed."""
+    done = subprocess.run(
+        list(map(str, command)), capture_output=True, text=True, timeout=900, check=False, **options
+    )
+    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def until(check, within_s=120):
+    """The result of `check`, once it is true and no assertion fails in it."""
+    until_s = time.monotonic() + within_s
+    while True:
+        try:
+            result = check()
+            assert result
+            return result
+        except AssertionError:
+            if time.monotonic() > until_s:
+                raise
+        time.sleep(0.5)
+
+
+@contextmanager
+def network(addresses):
+    """By address, the name of a namespace that has it."""
+    switch = f"dynamo{os.getpid()}"
+    names = {address: f"{switch}-{address.replace('.', '-')}" for address in addresses}
+    with ExitStack() as stack:
+        for name in (switch, *names.values()):
+            run("ip", "netns", "add", name)
+            stack.callback(run, "ip", "netns", "delete", name)
+        _ip(switch, "link add switch up type bridge")
+        for number, (address, name) in enumerate(names.items()):
+            _ip(switch, f"link add p{number} up master switch type veth peer eth0 netns {name}")
+            _ip(name, f"address add {address}/24 dev eth0", "link set eth0 up", "link set lo up")
+        yield names
+
+
+def _ip(namespace, *commands):
+    run("ip", "-n", namespace, "-batch", "-", input="\n".join(commands) + "\n")
+
+
+@contextmanager
+def container(namespace, root, *arguments, log):
+    """The process `systemd-nspawn`, which gets SIGTERM at the end.
+
+    It has control groups of its own. Else the services of two containers would share theirs.
+    """
+    mounts = run("findmnt", "-nrt", "cgroup,cgroup2", "-o", "TARGET,FSTYPE").splitlines()
+    trees = [line.split()[0] for line in mounts if line.endswith(("cgroup2", "/systemd cgroup"))]
+    groups = [Path(tree) / f"{namespace}-{time.monotonic_ns()}" for tree in trees]
+    enter = "".join(f"mkdir {group}; echo $$ > {group}/cgroup.procs; " for group in groups)
+    command = (
+        *("sh", "-ec", f'{enter}exec "$@"', "sh", "systemd-nspawn", "-D", root, "-M", namespace),
+        *("--register=no", "--keep-unit", "--resolv-conf=off"),
+        *(f"--network-namespace-path=/run/netns/{namespace}", *arguments),
+    )
+    environment = os.environ | {"SYSTEMD_NSPAWN_TMPFS_TMP": "0"}
+    with log.open("ab") as file:
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=environment
+        )
+    try:
+        yield process
+    finally:
+        process.terminate()
+        try:
+            process.wait(120)
+        finally:
+            process.kill()
+        run("find", *groups, "-type", "d", "-delete")
+
+
+def first_process(nspawn, name):
+    """The id of process 1 of a container, once that has this name."""
+
+    def found():
+        assert nspawn.poll() is None, "the container has ended"
+        children = Path(f"/proc/{nspawn.pid}/task/{nspawn.pid}/children").read_text().split()
+        return run("ps", "-o", "comm=", *children[-1:] or [1]) == f"{name}\n" and children[-1]
+
+    return until(found)
