@@ -97,11 +97,13 @@ async def measure(directory, port, asked):
     }
     async with LocalCluster(directory, nodes=NODES, base_port=port) as cluster:
         await ask_all(port, [("PUT", path, value[:1024]) for path in small])
+        store_large = ("PUT", f"{large}?w=3", value)
+        await ask_all(port, [store_large])
         for name, requests in cases.items():
             found = []
             for _ in range(asked.rounds):
-                if not found or requests[0][0] == "PUT":
-                    await ask_all(port, [("PUT", f"{large}?w=3", value)])
+                if found and requests[0][0] == "PUT":
+                    await ask_all(port, [store_large])
                 await restart_cold(cluster, directory)
                 took_ms, stall_ms = await timed(ports, requests)
                 found.append((took_ms, stall_ms, stall_ms / took_ms))
