@@ -66,6 +66,7 @@ class Fetcher:
 
     Attributes:
         states: keys and states of the large objects that were just fetched, by their places.
+        size_bytes: see `LargeObjects`.
     """
 
     def __init__(
@@ -74,6 +75,7 @@ class Fetcher:
         self.states: dict[bytes, tuple[bytes, bytes]] = {}
         self._ready: dict[bytes, _Fetch] = {}  # by key, the last fetch that brought it
         self._engine = engine
+        self.size_bytes = large.size_bytes
         self._large = large
         self._index = index
         self._place = place

@@ -1,7 +1,7 @@
 """Knows which objects are large, and their clocks, without reading them.
 
     place    "large:" | encoded key        in the table `META`
-    record   checksum | encoded clock
+    record   checksum | size of the state (8 bytes) | encoded clock
 
 Such a *head* is stored in the batch of its object. It is only advice, because a failed commit or a
 program that knows no heads may have left a wrong one, or none. So a clock is believed only if the
@@ -29,6 +29,7 @@ KEYS_MAX: Final = 100_000
 
 _TABLE: Final = Table.META
 _PREFIX: Final = b"large:"
+_SIZE_BYTES: Final = 8
 
 
 class LargeObjects:
@@ -57,10 +58,14 @@ class LargeObjects:
     def clock(self, key: bytes) -> bytes | None:
         """The encoded clock of a durable large object; None if only its record can tell."""
         with suppress(StorageError):
-            clock = self._head(key) if key in self else None
+            clock = (self._head(key) or b"")[_SIZE_BYTES:] if key in self else None
             if clock and digest_of(key, clock) == self._index.digest(key):
                 return clock
         return None
+
+    def size_bytes(self, key: bytes) -> int:
+        """The probable size of a large object; 0 for others."""
+        return int.from_bytes((self._head(key) or b"")[:_SIZE_BYTES]) if key in self else 0
 
     def _head(self, key: bytes) -> bytes | None:
         place = place_of(_PREFIX, key)
@@ -72,7 +77,7 @@ class LargeObjects:
     def correct(self, key: bytes, state: bytes) -> None:
         """Store the right head for the newest state of a key (b"": none), if another is there."""
         is_large = len(state) >= LARGE_BYTES_MIN
-        if self._head(key) != clock_of(state) if is_large else key in self:
+        if self._head(key) != _head_of(state) if is_large else key in self:
             with suppress(Overloaded):
                 self._engine.commit([_head_for(key, state)], lambda _error: None)
                 self._note(key, state)
@@ -118,7 +123,11 @@ def _head_for(key: bytes, state: bytes) -> Operation:
     place = place_of(_PREFIX, key)
     if len(state) < LARGE_BYTES_MIN:
         return Delete(_TABLE, place)
-    return Put(_TABLE, place, seal(place, key, clock_of(state)))
+    return Put(_TABLE, place, seal(place, key, _head_of(state)))
+
+
+def _head_of(state: bytes) -> bytes:
+    return len(state).to_bytes(_SIZE_BYTES) + clock_of(state)
 
 
 def _unsealed(place: bytes, record: bytes) -> tuple[bytes, bytes] | None:

@@ -44,6 +44,19 @@ def test_no_loop_waits_for_a_read_or_an_overwrite(at, size_bytes):
     in_world(1, replace(COLD, nodes=4), scenario)
 
 
+@pytest.mark.parametrize("at", ["n1", "n2", "n3", "n4"])
+def test_a_large_object_may_take_longer_to_read_than_replicas_have_for_small_ones(at):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WRITE, bytes_min=2**21)
+        for machine in world.machines.values():
+            machine.engine.read_s = lambda: COLD.settings.replica_timeout_s + 0.1
+        quorum = ReadQuorum(n=3, r=2, sloppy=False)
+        assert seen_in(await get(world, at, KEY, quorum)).values == {"x"}
+
+    in_world(1, replace(COLD, nodes=4), scenario)
+
+
 def test_only_one_replica_reads_a_large_value():
     async def scenario(world):
         await world.start_all()

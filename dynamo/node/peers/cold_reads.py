@@ -10,9 +10,11 @@ from typing import Any, Final
 
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Asked, Handler
+from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import (
     FindCopies,
+    HeldLarge,
     ReplicaGet,
     ReplicaGetPart,
     ReplicaGets,
@@ -49,8 +51,10 @@ def holds_back(
     request: Request[Any],
     asked: Asked,
     handle: Handler,
+    *,
+    is_own: bool = False,
 ) -> bool:
-    """Whether a request has to wait. If so, `handle` is called later, or the request is refused."""
+    """Whether a request has to wait. If so, `handle` is called later, or it is answered here."""
     if (needs := _NEEDS.get(type(request))) is None:
         return False
     keys, clock_only = needs(request)
@@ -58,6 +62,13 @@ def holds_back(
     if not awaited:
         return False
     loop = asyncio.get_running_loop()
+    if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
+        # Large states get more time. A peer allows it when it asks for their parts.
+        if is_own:
+            asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
+        elif size_bytes > LARGE_BYTES and not request.version_only:
+            asked.respond(HeldLarge(size_bytes))
+            return True
 
     def fetched(is_in_time: bool) -> None:
         try:

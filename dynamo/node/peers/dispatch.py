@@ -97,7 +97,9 @@ class Dispatch:
             self._transfer.send(node, request, timeout_s, on_reply)
             return
         asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))
-        if self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer_own):
+        if self._fetcher.is_needed and holds_back(
+            self._fetcher, request, asked, self._answer_own, is_own=True
+        ):
             return
         try:
             self._answer_own(request, asked)
