@@ -294,6 +294,12 @@ def _refused(window: _Window) -> str:
     return _rose(window.scene, window.span, ["commits_failed_total"], "writes were not stored")
 
 
+def _new_disk_known(window: _Window) -> str:
+    """The cluster enters a node's new disk in a new placement."""
+    later = window.span._replace(until_s=window.scene.trial.head.duration_s)
+    return _rose(window.scene, later, ["placement_epoch"], "times a node learnt a new placement")
+
+
 def _refilled(window: _Window) -> str:
     """Keys were seen to be missing from the wiped node, or to be repaired."""
     later = [s for s in window.scene.trial.samples if s.at_s > window.span.from_s]
@@ -382,7 +388,7 @@ _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "kill": (_started_anew, _ended, _taken_for_down),
     # The lab's own record of a pause proves nothing; other nodes must have noticed it.
     "pause": (_taken_for_down, _failed_more, _in_trouble),
-    "wipe": (_refilled,),
+    "wipe": (_refilled, _new_disk_known),
     "full": (_refused,),
     "clock": (_clock_differs,),
 }

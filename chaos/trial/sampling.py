@@ -151,5 +151,6 @@ KEPT: Final = frozenset(
         "http_shed_total",
         "commits_total",
         "commits_failed_total",
+        "placement_epoch",
     }
 )

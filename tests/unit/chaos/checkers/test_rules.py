@@ -1,6 +1,8 @@
 """Which rules a trial is held to, by what it contains."""
 
-from chaos.checkers import hints, last_write_wins, lost_writes
+import pytest
+
+from chaos.checkers import hints, last_write_wins, lost_writes, witness
 from chaos.checkers.rules import standard
 from chaos.model.findings import Verdict, overall
 from chaos.model.recording import Sample
@@ -43,3 +45,13 @@ _OTHERS = ("delivered", "superseded", "expired", "held")
 
 def _of(told: Told, rule: str) -> Verdict:
     return next(outcome.verdict for outcome in standard(told.trial()) if outcome.rule == rule)
+
+
+@pytest.mark.parametrize(
+    ("kind", "figure"), [("full", "commits_failed_total"), ("wipe", "placement_epoch")]
+)
+@pytest.mark.parametrize(("later", "verdict"), [(1, Verdict.INVALID), (2, Verdict.PASS)])
+def test_a_fault_of_a_disk_must_show_in_the_figures(kind, figure, later, verdict):
+    told = Told(head={"faults": (fault(kind, 1.5, 2.0, "n1"),)})
+    told.samples = [sample(1.0, **{figure: 1}), sample(2.0, **{figure: later})]
+    assert witness.check(told.trial()).verdict is verdict
