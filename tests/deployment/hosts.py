@@ -60,7 +60,8 @@ def container(namespace, root, *arguments, log):
     """
     mounts = run("findmnt", "-nrt", "cgroup,cgroup2", "-o", "TARGET,FSTYPE").splitlines()
     trees = [line.split()[0] for line in mounts if line.endswith(("cgroup2", "/systemd cgroup"))]
-    groups = [Path(tree) / f"{namespace}-{time.monotonic_ns()}" for tree in trees]
+    name = f"{namespace}-{time.monotonic_ns()}"  # systemd wants the same in all trees
+    groups = [Path(tree) / name for tree in trees]
     enter = "".join(f"mkdir {group}; echo $$ > {group}/cgroup.procs; " for group in groups)
     command = (
         *("sh", "-ec", f'{enter}exec "$@"', "sh", "systemd-nspawn", "-D", root, "-M", namespace),
