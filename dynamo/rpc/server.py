@@ -198,7 +198,7 @@ class _PeerConnection(Connection):
         self._server.refused += 1
         self._server.warnings.log(
             "handshake refused",
-            peer=f"{node} {self.address.rpartition(':')[0]}",
+            peer=f"{node or 'unnamed'} {self.address.rpartition(':')[0]}",
             address=self.address,
             reason=refusal,
             now_s=now_s,
