@@ -28,19 +28,21 @@ PAUSES_S: Final = (0.05, 0.2, 1.0, 2.0)
 
 _QUIET_PAUSES: Final = 2
 
+retry_option = click.option(
+    "--retry",
+    "retry_s",
+    type=FiniteRange(min=0),
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to try again while nodes fail.",
+)
+
 _OPTIONS: Final = (
     click.option("--type", "bucket_type", metavar="TYPE", help="Only keys of this bucket type."),
     click.option("--bucket", metavar="BUCKET", help="Only keys of this bucket."),
     click.option("--prefix", metavar="TEXT", help="Only keys of --bucket that begin with this."),
-    click.option(
-        "--retry",
-        "retry_s",
-        type=FiniteRange(min=0),
-        default=60.0,
-        show_default=True,
-        metavar="SECONDS",
-        help="How long to try again while nodes fail.",
-    ),
+    retry_option,
 )
 
 

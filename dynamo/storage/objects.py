@@ -156,15 +156,17 @@ class ObjectStore(ObjectReader):
         self._commit(page.values(), on_done, awaited)
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes) -> bytes:
+        if held and clock_of(held) == clock_of(incoming):
+            return held
         # Decoded even if it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
+        theirs, ours = decode_siblings(incoming), decode_siblings(held)
+        counter, live = theirs.entries.get(actor := self._minter.actor, (0, ()))
+        if live and counter > ours.seen().get(actor, 0):
+            self._minter.renew()  # only a restore brings an own dot back; the next ones may be used
         if not held:
             decode_key(key)
-            decode_siblings(incoming)
             return held if self._is_collected(key, incoming) else incoming
-        if clock_of(held) == clock_of(incoming):
-            return held
-        theirs, ours = decode_siblings(incoming), decode_siblings(held)
         if theirs.merge(ours) is theirs:
             return incoming
         merged = ours.merge(theirs)

@@ -11,13 +11,13 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import FiniteRange, asks_nodes, credentials
+from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.errors import Denied
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import write_options
-from dynamo.commands.dump_requests import Progress
+from dynamo.commands.dump_requests import Progress, retry_option
 from dynamo.commands.key_options import examples
 from dynamo.commands.transfer.exporting import list_into, read_listed
 from dynamo.commands.transfer.files import errors_of, opened, read_entries, whole_file
@@ -35,15 +35,6 @@ _PIPE_STEP: Final = 100_000
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
 _bucket = click.argument("name", metavar="BUCKET")
-_retry = click.option(
-    "--retry",
-    "retry_s",
-    type=FiniteRange(min=0),
-    default=60.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long to try again while nodes fail.",
-)
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
@@ -76,7 +67,7 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @click.option("--encoding", callback=_encoding, help="Of a file that is not UTF-8 or UTF-16.")
 @options.ttl
 @options.w
-@_retry
+@retry_option
 @_bucket
 @click.argument(
     "path",
@@ -198,7 +189,7 @@ def _check_for(bucket: SyncBucketClient) -> Callable[[Iterable[Entry]], Iterator
     type=click.Choice([",", ";", "tab"]),
     help="Of CSV. Default: a comma, or a tab in a .tsv file.",
 )
-@_retry
+@retry_option
 @_bucket
 @click.argument(
     "path",

@@ -319,6 +319,22 @@ async def test_a_partition_with_any_record_is_not_empty_whether_it_can_be_read_o
     assert opened.store.not_empty([6, 7, 8]) == [7, 8], "too much was read to look any further"
 
 
+async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot_be_used_twice():
+    opened, told = Opened(), Told()
+    dumped = await opened.write(K, blind(b"1"))
+    context = decode_siblings(dumped).context()
+    tombstone = await opened.write(
+        K, lambda held, me, floor: held.write(me, TOMBSTONE, context, floor)
+    )
+    opened.store.collect(K, tombstone, told)
+    assert await told.error() is None
+    await opened.merge(K, dumped)
+    written = decode_siblings(await opened.write(K, blind(b"2")))
+    assert texts(encode_siblings(written.supersede(decode_siblings(tombstone).seen()))) == [
+        value(b"2")
+    ]
+
+
 # -- pages ---------------------------------------------------------------------------------------
 
 
