@@ -19,6 +19,7 @@ from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.dumps import Dumps
 from dynamo.api.large_answers import LargeAnswers
+from dynamo.api.large_reads import LargeReads
 from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
 from dynamo.api.password_checks import PasswordChecks
@@ -74,7 +75,8 @@ class Api:
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
-        self.objects = Objects(node, self.buckets)
+        large_reads = LargeReads()
+        self.objects = Objects(node, self.buckets, large_reads)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.identified = node.request_log.identified
         self.cluster = Cluster(node)
@@ -94,7 +96,7 @@ class Api:
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
         self.batches = Batches(self.objects, self.datatypes, self.admission)
-        self.bulk = Bulk(node, self.buckets, self.admission)
+        self.bulk = Bulk(node, self.buckets, self.admission, large_reads)
         self.databases = Databases(node, self.batches, self.answer_memory)
         self._beat: asyncio.TimerHandle | None = None
 

@@ -66,12 +66,14 @@ _Write = TypeVar("_Write", Put, Delete)
 class Bulk:
     """Requests for many objects. All raise `BadRequest` and `Overloaded`, both definite."""
 
-    def __init__(self, node: Node, buckets: Buckets, admission: Admission) -> None:
+    def __init__(
+        self, node: Node, buckets: Buckets, admission: Admission, large: LargeReads
+    ) -> None:
         self._node = node
         self._coordinator = node.coordinator
         self._buckets = buckets
         self._admission = admission
-        self._large = LargeReads()
+        self._large = large
         self._clock_s = asyncio.get_running_loop().time
 
     async def get(

@@ -78,7 +78,7 @@ class Objects:
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: Buckets) -> None:
+    def __init__(self, node: Node, buckets: Buckets, large: LargeReads) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
@@ -86,7 +86,7 @@ class Objects:
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
-        self._large = LargeReads()
+        self._large = large
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
