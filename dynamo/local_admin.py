@@ -38,5 +38,8 @@ def local_admin_of(settings_path: Path) -> tuple[str, Path]:
     login_file = config.data_dir / LOCAL_ADMIN
     with suppress(PermissionError):  # reading it says so
         if not login_file.exists():
-            raise ConfigError(f"there is no {login_file}: start {config.node_id} on this machine")
+            raise ConfigError(
+                f"there is no {login_file}: start {config.node_id} on this machine,"
+                " or try again if it is just starting"
+            )
     return local_url(config), login_file

@@ -174,6 +174,8 @@ def revoke(urls: list[str], words: Sequence[str]) -> None:
 def _parsed(words: Sequence[str], preposition: str) -> tuple[str, list[str], list[str]]:
     """The user, the permissions, and the bucket type and bucket in Riak's sentence."""
     match words:
+        case [permissions, "on", place, word, name] if "/" in place:  # as refusals name a bucket
+            return _parsed([permissions, "on", *place.split("/", 1), word, name], preposition)
         # An empty name, as from an unset variable of a shell, would widen the grant.
         case [permissions, "on", *scope, word, name] if (
             word == preposition and len(scope) in (1, 2) and all(scope)
@@ -257,4 +259,8 @@ def _described(info: UserInfo | None) -> str:
 
 
 def _limit_text(requests_per_s: int) -> str:
-    return f"a limit of {requests_per_s} requests/s at each node" if requests_per_s else "no limit"
+    return (
+        f"a limit of {requests_per_s} requests/s at each node"
+        if requests_per_s
+        else "no rate limit"
+    )

@@ -43,7 +43,7 @@ async def test_a_user_may_do_what_is_granted_until_it_is_revoked_or_removed(run)
     await run("user add shop --save shop --config node.toml")
     put = "put carts k v -w 1 --login-file shop"
     assert "dynamo grant" in (await run(put, 1)).stderr
-    await run("grant riak_kv.get,riak_kv.put on default carts to shop --config node.toml")
+    await run("grant riak_kv.get,riak_kv.put on default/carts to shop --config node.toml")
     await run(put)
     assert (await run("get carts k -r 1", LOGIN_FILE="shop")).stdout == "v"
     await run("revoke riak_kv.put on default carts from shop --config node.toml")
@@ -84,6 +84,7 @@ async def test_mistakes_change_nothing_and_name_the_remedy(run):
         ("user show shop", 1, "no user"),
         ("grant get on any to shop", 1, "riak_kv.get"),
         ("grant riak_kv.get on default '' to shop", 2, "like this"),
+        ("grant riak_kv.get on default/ to shop", 2, "like this"),
         ("revoke riak_kv.get on any to shop", 2, "from shop"),
     ]:
         assert remedy in (await run(f"{line} --config node.toml", status, "short\n")).stderr
