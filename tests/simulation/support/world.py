@@ -433,7 +433,8 @@ class World:
 
     def _config(self, machine: Machine) -> NodeConfig:
         seeds = machine.seeds or {name: name for name in [*self.machines][: self.options.seeds]}
-        number, shared = [*self.machines].index(machine.node_id), self.options.shared
+        shared = self.options.shared
+        number = [*self.machines].index(machine.node_id) if shared else 0
         return replace(
             self.options.settings,
             node_id=machine.node_id,
