@@ -104,7 +104,7 @@ def _lasting(fault: Fault) -> str:
 
 def _instant(span: Edge) -> str:
     width_ms = 1000 * (span.until_s - span.from_s)
-    return f"{span.until_s:.2f} s (which took {number(width_ms, 'ms')})"
+    return f"{span.until_s:.2f} s (the lab took {number(width_ms, 'ms')} for that step)"
 
 
 def _name_moments(axes: Axes, trial: Trial) -> None:
