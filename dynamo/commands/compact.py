@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, MARKER
-from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, held
+from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, further_processes, held
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_compact import compact_store
 
@@ -29,6 +29,7 @@ def compact(data_dir: Path) -> None:
     rewrites the file, and needs free space for the data that is left. It is safe to interrupt.
     """
     homes = sorted(data_dir.glob(f"n*/{DATA}")) if (data_dir / MARKER).exists() else [data_dir]
+    homes += further_processes(data_dir).values()
     nodes = [node for node in homes if (node / FORMAT_FILE).exists()]
     if not nodes:
         raise StorageError(f"{data_dir} has no data of a node; give a node's data_dir")

@@ -61,3 +61,9 @@ def test_a_refusal_names_its_cause_and_changes_nothing(node, monkeypatch, cause)
     assert refused.exit_code == 1
     assert cause in refused.output.splitlines()[-1]
     assert (data.read_bytes(), sorted(os.listdir(data.parent))) == before
+
+
+def test_the_stores_of_all_processes_of_a_machine_shrink(tmp_path, node):
+    second = shutil.copytree(shutil.copytree(node, tmp_path / "copy"), node / "processes" / "2")
+    assert compact(node).exit_code == 0
+    assert all((one / "engine" / "data.mdb").stat().st_size < 100_000 for one in (node, second))
