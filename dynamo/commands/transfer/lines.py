@@ -63,6 +63,8 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
                 )
             # Files that were joined have a mark in the middle; old programs end a file with ^Z.
             yield number, line.lstrip("\ufeff").rstrip("\x1a")
+    except UnicodeError as error:  # of a codec such as idna, which takes no error handler
+        raise BadLine(1, f"a file cannot be read as {encoding} ({error})") from None
     finally:
         if not file.closed:
             text.detach()
@@ -75,6 +77,7 @@ def _encoding_of(start: bytes, named: str | None) -> str:
     for mark, encoding in _MARKS.items():
         if start.startswith(mark):
             return encoding
-    if named is None and b"\0" in start[:2]:  # a file of either format begins with ASCII
-        return "utf-16-le" if start[0] else "utf-16-be"
-    return named or "utf-8"
+    name = codecs.lookup(named or ("utf-16" if b"\0" in start[:2] else "utf-8")).name
+    if name in ("utf-16", "utf-32"):  # a file of either format begins with ASCII
+        return f"{name}-be" if start.startswith(b"\0") else f"{name}-le"
+    return named or name

@@ -62,6 +62,18 @@ def test_another_encoding_is_not_guessed():
     assert pairs(CSV.encode("cp1252"), encoding="cp1252") == pairs(CSV)
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "UTF16", "utf-32"])
+@pytest.mark.parametrize("order", ["le", "be"])
+def test_a_named_encoding_needs_no_byte_order_mark(encoding, order):
+    assert pairs(CSV.encode(f"utf-{encoding[-2:]}-{order}"), encoding=encoding) == pairs(CSV)
+
+
+@pytest.mark.parametrize("encoding", ["idna", "punycode", "undefined"])
+def test_a_codec_that_is_not_for_files_is_refused(encoding):
+    with pytest.raises(BadLine, match=encoding):
+        entries(CSV, encoding=encoding)
+
+
 def test_other_records_are_stored_as_json_and_no_number_is_changed():
     assert pairs("ID;zip\n7;007\n", layout=Layout("id", None)) == [("7", '{"ID":"7","zip":"007"}')]
     assert pairs("id;zip\n7;007\n", layout=Layout("id", "zip")) == [("7", "007")]
