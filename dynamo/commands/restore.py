@@ -38,6 +38,7 @@ _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
 }
 
 _MAY_LACK: Final = "warning: the dump was made with --best-effort, and may lack acknowledged writes"
+_NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
 
 
 @click.command(
@@ -88,13 +89,15 @@ def restore(
     try:
         with _reading(file, ""):
             reader, client = FrameReader(file.read), DumpClient(urls)
-            asyncio.run(
+            may_lack = asyncio.run(
                 _restore(client, reader, selection, outcomes, retry_s, undelete, keep_properties)
             )
     except (DynamoError, click.ClickException):
         if outcomes:
             Progress.say(f"stopped after {many(outcomes.total(), 'key')}; it can be run again")
         raise
+    if may_lack and not file.seekable():  # of a file, the check has said so
+        Progress.say(_MAY_LACK)
     Progress.say(f"restored {many(outcomes['restored'], 'key')}", err=False)
     for outcome, words in _OTHER_OUTCOMES.items():
         if outcomes[outcome]:
@@ -129,7 +132,7 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
         may_lack |= page.may_lack
         progress.at(page.cursor.partition, keys)
     if prefix and not keys:
-        raise CodecError("it has no key of this --type, --bucket and --prefix")
+        raise CodecError(_NONE_SELECTED)
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
         f"the dump is whole: {many(keys, 'key')} of the cluster {printable(header.origin.name)},"
@@ -145,14 +148,17 @@ async def _restore(
     retry_s: float,
     undelete: bool,
     keep_properties: bool,
-) -> None:
-    """Restore the selected keys, and add what became of them to `outcomes`."""
+) -> bool:
+    """Restore the selected keys, and add what became of them to `outcomes`.
+
+    Returns whether the dump may lack acknowledged writes.
+    """
 
     async def send(_has_failed: bool) -> dict[Outcome, int]:
         given = PageGiven(header.origin, list(left), list(left.values()), undelete)
         return await client.post("/admin/restore/pages", given, dict[Outcome, int])
 
-    header, prefix = reader.header, selection.encoded()
+    header, prefix, may_lack = reader.header, selection.encoded(), False
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
@@ -166,7 +172,11 @@ async def _restore(
                 done = Counter(await retried(send, retry_s))
                 outcomes.update(done)
                 left = dict(list(left.items())[done.total() :])
+            may_lack |= page.may_lack
             progress.at(page.cursor.partition, outcomes.total())
+    if prefix and not outcomes:
+        raise CodecError(_NONE_SELECTED)
+    return may_lack
 
 
 def _report(prepared: Prepared) -> None:

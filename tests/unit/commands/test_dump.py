@@ -3,11 +3,13 @@
 # ruff: noqa: ASYNC240  the files are tiny
 
 import asyncio
+import io
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from dynamo.cli import main
 from dynamo.client.client import Client
@@ -27,6 +29,11 @@ def small_and_quick(monkeypatch, tmp_path):
     monkeypatch.setattr(restoring, "PAGE_S", 0.0)
     monkeypatch.setattr(dump_requests, "PAUSES_S", (0.0,))
     monkeypatch.chdir(tmp_path)
+
+
+class Pipe(io.BytesIO):
+    def seekable(self):
+        return False
 
 
 class Served:
@@ -125,3 +132,18 @@ async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_ar
         assert "allow_mult" in refused.stderr
         await target.run("restore", "--keep-properties", str(DUMP))
         assert await target.names() == {"k"}
+
+
+async def test_a_pipe_is_judged_like_a_file():
+    async with served(NAMES) as source, served() as target:
+        page = source.node.dumping.page
+
+        async def lacking(wanted):
+            return replace(await page(wanted), may_lack=True)
+
+        source.node.dumping.page = lacking
+        await source.run("dump", str(DUMP))
+        for words, status, said in [(("--bucket", "typo"), 1, "no key"), ((), 0, "--best-effort")]:
+            for pipe in (None, Pipe(DUMP.read_bytes())):
+                done = await target.run("restore", *words, "-" if pipe else str(DUMP), input=pipe)
+                assert (done.exit_code, done.stderr.count(said)) == (status, 1)
