@@ -244,6 +244,8 @@ class Write:
     def _next_stand_in(self, failed: NodeId) -> NodeId | None:
         if self._stand_ins_left is None:
             reachable = self._stand_ins(self._key, self._quorum)
+            if machines := self._preference.machines:  # a later placement may have more members
+                reachable = [node for node in reachable if node in machines]
             self._stand_ins_left = [node for node in reachable if node not in self._waiting]
         # The node that was asked last for a place fills it.
         places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}

@@ -1,10 +1,11 @@
 """One write: when its quorum is met or lost, and how failed replicas are replaced."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import (
@@ -325,5 +326,24 @@ async def test_a_write_that_all_primaries_store_looks_for_no_stand_ins() -> None
     )
     write.start(b"state", stored_by=None)
     for node in (N1, N2, N3):
+        replicas.answer(node, Done())
+    await write.done
+
+
+@pytest.mark.parametrize("node_confirms", [0, 2])
+async def test_a_node_that_joined_meanwhile_is_no_stand_in_where_machines_count(node_confirms):
+    replicas, machines = Replicas(), {N1: "a", N2: "b", N3: "c", N4: "a"}
+    write = Write(
+        replicas.around(ME),
+        b"key",
+        Route(PRIMARIES, replace(route(PRIMARIES).preference, machines=machines), 1),
+        WriteQuorum(n=3, w=3, node_confirms=node_confirms),
+        stand_ins=lambda key, quorum: [N5, N4],
+        check_room=lambda target, key, state: None,
+        replaces_until_s=asyncio.get_running_loop().time() + 10,
+    )
+    write.start(b"state", stored_by=None)
+    replicas.answer(N2, PeerLost("gone"))
+    for node in (N1, N3, N4):
         replicas.answer(node, Done())
     await write.done
