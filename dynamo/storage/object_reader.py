@@ -162,7 +162,8 @@ class ObjectReader:
         """
         start, stop = _range_of(partition, b"", b"")
         places = self._engine.keys(_TABLE, after or start, stop, limit + 1)
-        return [place for place in places if place != after][:limit]
+        # A damaged place may be out of order, and must not lead backwards.
+        return [place for place in places if place > after][:limit]
 
     async def key_at(self, place: bytes) -> bytes | None:
         """The key of a record. It is read only if its place does not tell; None if it is lost.

@@ -378,3 +378,18 @@ def test_the_scan_is_only_as_fast_as_its_round_needs(monkeypatch, round_s, rate)
         return most
 
     assert simulate(most_rows_per_s) == pytest.approx(rate, abs=2 * scrubbing.OBJECTS_AT_ONCE)
+
+
+def test_a_scrub_ends_although_a_damaged_place_leads_backwards() -> None:
+    async def scenario(kept: Kept) -> None:
+        for name in KEYS:
+            await kept.merge(name, state(A, b"x"))
+        await kept.settled()
+        sound, last = kept.engine.keys, kept.store.places(0, b"", 100)[-1]
+        damaged = last[:2] + b"\0" * (len(last) - 2)  # it stays where it was on its page
+        kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
+            damaged if place == last else place for place in sound(*asked)
+        ]
+        await asyncio.wait_for(kept.scrubbing.scrub(0, rate_max=100), 10)
+
+    in_loop(scenario)
