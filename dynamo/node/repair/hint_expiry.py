@@ -8,7 +8,8 @@ that lack the write are sent it first. The hint stays if one of them cannot be r
 is no other primary.
 
 A write that was on two machines remains on two: there must be two other primaries, or this node
-must be one, whose own copy and hint are on the same disk anyway.
+must be one, whose own copy and hint are on the same disk anyway. If the others all share a machine,
+it must be that of this node.
 
 The age of a hint is measured with two clocks. The wall clock stamps hints, but it may be set at any
 time. The loop's clock only goes forward. If a slow wall clock is corrected, no hint expires early.
@@ -192,6 +193,9 @@ class HintExpiry(Part):
         """The nodes that must have a hint's write before it is dropped; none if it must stay."""
         others = tuple(node for node in self._view.primaries(key) if node != target)
         enough = len(others) > 1 or self._view.me in others
+        if enough and (machines := self._view.placement.machines):
+            theirs = {machines[node] for node in others}
+            enough = len(theirs) > 1 or machines.get(self._view.me) in theirs
         return others if enough and self._view.reachable.issuperset(others) else ()
 
     async def _expire(self, row: HintRow, others: Sequence[NodeId]) -> None:

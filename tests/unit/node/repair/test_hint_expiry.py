@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_book import PropertyBook
+from dynamo.core.cluster.placement import Seat, first
+from dynamo.core.cluster.ring import Ring
 from dynamo.errors import BadRequest, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
@@ -177,6 +179,16 @@ async def test_a_write_on_two_machines_remains_on_two(other, left):
     keeper = Keeper([N2, other])
     await keeper.keep(b"k")
     await keeper.give(other)
+    await keeper.grow_old()
+    assert await keeper.look() == left
+
+
+@pytest.mark.parametrize(("machines", "left"), [("aabb", 1), ("babb", 0), ("aabc", 0), ("aaaa", 0)])
+async def test_two_primaries_on_one_machine_count_as_one(machines, left):
+    keeper = Keeper([N2, N3, N4])
+    seats = {node: Seat(machine=on) for node, on in zip((N1, N2, N3, N4), machines, strict=True)}
+    keeper.view.ring = Ring(8, first(seats, [(N2, N3, N4)] * 8))
+    await keeper.keep(b"k")
     await keeper.grow_old()
     assert await keeper.look() == left
 
