@@ -33,6 +33,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.tasks import Tasks
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 log = logging.getLogger(__name__)
 
@@ -208,10 +209,11 @@ class HintExpiry(Part):
         state = self._hints.get(target, key)
         if state is None:
             return
-        clock = clock_of(state)
+        # The clock of a large copy is told without reading it. Only a merge finds it damaged.
+        clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
-            if await has(self._send, node, key, clock, timeout_s):
+            if is_small and await has(self._send, node, key, clock, timeout_s):
                 continue
             async with self._sending:
                 # Read it again: if the hint is gone, its key may have been forgotten everywhere.

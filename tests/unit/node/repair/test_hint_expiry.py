@@ -18,10 +18,13 @@ from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
+from dynamo.storage.engine import Table
 from dynamo.storage.hints.hint_format import HintCounts
 from dynamo.storage.hints.hints import HintStore
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.trees import Trees
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
@@ -71,7 +74,9 @@ class Keeper:
         )
 
     def _replica(self, node):
-        objects = ObjectStore(MemoryEngine(self.disks[node]), lambda key: 0, random.Random(node))
+        engine = MemoryEngine(self.disks[node])
+        trees = Trees(engine, 8, lambda key: 0, lambda bucket: 3)
+        objects = ObjectStore(engine, lambda key: 0, random.Random(node), [trees])
         return Replica(objects, self.store, Counters(), self.wall_ms, partitions=8)
 
     def wall_ms(self):
@@ -191,6 +196,17 @@ async def test_two_primaries_on_one_machine_count_as_one(machines, left):
     await keeper.keep(b"k")
     await keeper.grow_old()
     assert await keeper.look() == left
+
+
+async def test_a_large_hint_is_not_dropped_for_the_clock_of_a_damaged_copy():
+    keeper, large, told = Keeper([N2, N1]), state(A, bytes(LARGE_BYTES_MIN)), Told()
+    keeper.store.merge(N2, K, large, keeper.wall_ms(), told)
+    assert await told.error() is None
+    await keeper.give(N1, large)
+    keeper.disks[N1].corrupt(Table.OBJECTS, b"\0\0" + K, random.Random(1))
+    await keeper.grow_old()
+    assert await keeper.look() == 0
+    assert keeper.copy(N1) == large
 
 
 async def test_a_hint_that_changed_meanwhile_stays():
