@@ -8,8 +8,8 @@ A merge can be repeated, and keeps whatever is newer. It is not enough in two ca
   dumped one (`Siblings.write`), which it has used before. A context from before the delete, or a
   tombstone that one replica still has, would then replace a write that it has never seen.
 
-In both the values are *reissued*: they replace all that is known of the key, under an actor that
-never writes. It follows from what is replaced, so two restores at a time make the same dots.
+In both the values are *reissued*: they get new dots, under an actor that never writes. It follows
+from what is replaced, so two restores at a time make the same dots.
 """
 
 import hashlib
@@ -95,19 +95,27 @@ def restored(
         held: the merge of its replicas.
         conflicts: the policy of its bucket.
         now_ms: the cluster time.
-        is_own: the dump was made of this cluster, so what it has not seen was written later.
+        is_own: the dump was made of this cluster.
         undelete: bring its values back if it is deleted.
     """
     if not _shows_value(dumped, conflicts, now_ms):
         return "expired", None
     if held.is_empty:
-        return "restored", _reissued(dumped, held) if is_own else dumped
+        return "restored", _reissued(dumped, held.supersede(dumped.seen())) if is_own else dumped
     merged = held.merge(dumped)
     if is_own and merged is not held:
-        merged = _reissued(dumped, held) if dumped.clock().covers(held.clock()) else held
+        # What the dump has not seen was written later, or restored from an older dump. It stays.
+        is_newer = dumped.clock().covers(held.clock()) or _written_ms(dumped) > _written_ms(held)
+        merged = _reissued(dumped, held.supersede(dumped.seen())) if is_newer else held
     if _shows_value(merged, conflicts, now_ms):
         return "kept" if merged is held else "restored", merged
-    return ("restored", _reissued(dumped, held)) if undelete else ("deleted", None)
+    if not undelete:
+        return "deleted", None
+    return "restored", _reissued(dumped, held.supersede(held.merge(dumped).seen()))
+
+
+def _written_ms(state: Siblings) -> int:
+    return max((value.modified_at_ms for value in values_of(state)), default=0)
 
 
 def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
@@ -116,10 +124,8 @@ def _shows_value(state: Siblings, conflicts: Conflicts, now_ms: int) -> bool:
     return any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts))
 
 
-def _reissued(dumped: Siblings, held: Siblings) -> Siblings:
-    """The dumped values with new dots. Touches name old dots, so their instants go into them."""
-    both = held.merge(dumped)
-    replaced = both.supersede(both.seen())
+def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
+    """`replaced` with the dumped values under new dots; the instants of touches go into them."""
     digest = hashlib.blake2b(encode_siblings(replaced), digest_size=ACTOR_BYTES)
     digest.update(encode_siblings(dumped))
     # Of values with the same time, readers get the one with the highest dot.

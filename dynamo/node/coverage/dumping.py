@@ -95,12 +95,10 @@ class Dumping:
         return page
 
     def _keepers(self) -> frozenset[NodeId]:
-        """The nodes that may have one of the W copies. One that is leaving may still have hints."""
+        """The nodes that may have one of the W copies: also leavers and new gateways, as hints."""
         view = self._view
-        seats = view.placement.members.items()
-        return view.placement.nodes.union(
-            node for node, seat in seats if seat.weight and not view.is_removed(node)
-        )
+        members = view.placement.members
+        return view.placement.nodes.union(node for node in members if not view.is_removed(node))
 
     def _copies_min(self, wanted: PageWanted) -> int:
         """The lowest W among the wanted buckets."""

@@ -122,6 +122,17 @@ def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
         restored(dumped, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=True)
 
 
+@pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
+def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order, kept):
+    monday = EMPTY.write(A, encode_value(Value(body=b"mon", modified_at_ms=1)), {}, 0)
+    tuesday = monday.write(A, encode_value(Value(body=b"tue", modified_at_ms=2)), monday.seen(), 1)
+    held = EMPTY
+    for at in (*order, *order):
+        dumped = (monday, tuesday)[at]
+        _, held = restored(dumped, held, Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
+    assert sorted(value.body for _, value in values_of(held)) == sorted(kept)
+
+
 def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
     state = EMPTY
     for actor in (A, B):
