@@ -18,7 +18,8 @@ from dataclasses import dataclass, field
 from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
-from dynamo.errors import ConfigError
+from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.errors import ConfigError, NotReady
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
@@ -113,12 +114,15 @@ def read_login(path: File) -> tuple[str, str]:
 
     Raises:
         ConfigError: it cannot be read, others may read it, or it has something else.
+        NotReady: it is that of a node's `local-admin`, which the node has not written yet.
     """
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             mode = os.fstat(file.fileno()).st_mode
             line = file.readline(_LOGIN_CHARS_MAX)
     except OSError as error:
+        if isinstance(error, FileNotFoundError) and os.path.basename(path) == LOCAL_ADMIN:
+            raise NotReady(f"there is no {path}: start its node on this machine") from error
         raise ConfigError(f"cannot read the login file {path}: {error.strerror}") from error
     if os.name == "posix" and stat.S_ISREG(mode) and mode & 0o077:
         raise ConfigError(f"others have access to the login file: run `chmod 600 {path}`")

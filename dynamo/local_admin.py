@@ -9,7 +9,6 @@ from typing import Final
 from dynamo.config import NodeConfig
 from dynamo.core.ids import Address
 from dynamo.core.users.book import LOCAL_ADMIN
-from dynamo.errors import ConfigError
 from dynamo.settings import load
 
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -32,14 +31,7 @@ def local_admin_of(settings_path: Path) -> tuple[str, Path]:
     """The URL and the login file for the node with these settings.
 
     Raises:
-        ConfigError: the settings are wrong, or the node has never run here.
+        ConfigError: the settings are wrong.
     """
     config = load(settings_path, os.environ).node
-    login_file = config.data_dir / LOCAL_ADMIN
-    with suppress(PermissionError):  # reading it says so
-        if not login_file.exists():
-            raise ConfigError(
-                f"there is no {login_file}: start {config.node_id} on this machine,"
-                " or try again if it is just starting"
-            )
-    return local_url(config), login_file
+    return local_url(config), config.data_dir / LOCAL_ADMIN

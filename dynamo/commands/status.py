@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 import click
@@ -20,7 +19,7 @@ from dynamo.core.reports.members import Member, Members
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import grouped, listed, many
-from dynamo.errors import DynamoError
+from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal import plain_console
 
 _EXITS: Final = {Tone.OK: Exit.DONE, Tone.WARN: Exit.UNSETTLED, Tone.BAD: Exit.BAD}
@@ -78,9 +77,13 @@ async def _when_well(urls: Sequence[str], wait_s: float) -> _Seen:
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
     while clock_s() < until_s:
-        with suppress(DynamoError):  # the node may be restarting
+        try:
             if (seen := await _ask(urls)).exit is Exit.DONE:
                 return seen
+        except ConfigError:
+            raise
+        except DynamoError:
+            pass  # the node may be starting
         await asyncio.sleep(min(POLL_S, until_s - clock_s()))
     return await _ask(urls)
 

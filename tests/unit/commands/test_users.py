@@ -7,8 +7,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from dynamo import credentials
 from dynamo.cli import main
 from dynamo.credentials import read_login, write_login
+from dynamo.errors import NotReady
 from dynamo.node.membership.users import UserPublisher
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
@@ -91,6 +93,27 @@ async def test_mistakes_change_nothing_and_name_the_remedy(run):
     assert "--config" in (await run("user add shop", 1)).stderr
     assert "ca.pem" in (await run("user list", 1, CA_FILE="")).stderr
     assert "no users" in (await run("user list --config node.toml")).stdout
+
+
+async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other(
+    run, tmp_path, monkeypatch
+):
+    assert "login file" in (await run("status --wait-s 3600 --login-file typo", 1)).stderr
+    written, read_login, missed = tmp_path / "local-admin", credentials.read_login, []
+    written.rename("later")
+
+    def read_then_write(path):
+        try:
+            return read_login(path)
+        except NotReady:
+            missed.append((tmp_path / "later").rename(written))
+            raise
+
+    monkeypatch.setattr(credentials, "read_login", read_then_write)
+    line = "status --json --wait-s 0.1 --config node.toml"
+    result = await asyncio.to_thread(CliRunner().invoke, main, line)
+    assert missed
+    assert json.loads(result.stdout)
 
 
 @pytest.mark.slow
