@@ -50,6 +50,9 @@ FEW_SEEDS = 3
 
 FRESH_CPU_S = 300.0
 
+SHORT_SEEDS = (26122979, 26122721, 26122962, 26122867, 26122783, 26122750)
+"""Quick ones that have come upon all of `SOMETIMES` together. Others follow if they miss any."""
+
 FURTHER_SEEDS_MAX = 100
 """Troubles apart, the rarest of these happens in one seed of eight."""
 
@@ -83,9 +86,10 @@ def test_nothing_acknowledged_is_lost_and_nothing_deleted_returns(swarm_seed):
 @pytest.mark.slow
 def test_the_rules_hold_in_every_kind_of_trouble():
     never, last = set(SOMETIMES), FEW_SEEDS
-    for _ in range(FURTHER_SEEDS_MAX):
-        last = next_with_a_chance(last, never)
-        never -= {name for name, count in check_holds(last).seen.items() if count}
+    for seed in (*SHORT_SEEDS, *[None] * FURTHER_SEEDS_MAX):
+        if seed is None:
+            seed = last = next_with_a_chance(last, never)
+        never -= {name for name, count in check_holds(seed).seen.items() if count}
         if not never:
             return
     pytest.fail(f"never happened: {sorted(never)}")
