@@ -27,7 +27,14 @@ from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import KeysPage
 from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
-from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, StatesHeld, TreeDigests, TreeKeys
+from dynamo.rpc.messages.sync import (
+    ListTreeKeys,
+    ReadStates,
+    ReadTrees,
+    StatesHeld,
+    TreeDigests,
+    TreeKeys,
+)
 from dynamo.rpc.server import Respond
 from dynamo.storage.companions import Change
 from dynamo.storage.engine import Operation, Put, Table
@@ -309,7 +316,8 @@ class InvalidPeer:
     """Gives the same answer to all requests."""
 
     def __init__(self, digests: TreeDigests, keys: TreeKeys) -> None:
-        self._replies: dict[type, Reply] = {ReadTrees: digests, ListTreeKeys: keys}
+        states = StatesHeld([b"nonsense"], 0)  # the caller lets only the right type through
+        self._replies = {ReadTrees: digests, ListTreeKeys: keys, ReadStates: states}
         self.asked = 0
 
     def answer(self, request: Request, respond: Respond) -> None:
