@@ -38,8 +38,6 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
     Conflicts.LWW.value: {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
     Conflicts.COUNTER.value: {"datatype": "counter"},
     Conflicts.SET.value: {"datatype": "set"},
-    "siblings-1": {"allow_mult": True, "n_val": 1},
-    "siblings-2": {"allow_mult": True, "n_val": 2},
 }
 """A list has the quorum of its bucket type, here a strict R=2. Other requests name their own."""
 

@@ -17,7 +17,7 @@ from chaos.access.observer import Observer
 from chaos.errors import ClusterError, PowerError, SettingError
 from chaos.host.ports import free_base_port, free_ports
 from chaos.model.links import Link
-from chaos.model.modes import BUCKET_TYPES, Conflicts
+from chaos.model.modes import BUCKET_TYPES, Conflicts, N
 from chaos.power_cut.unsynced import roll_back, watched
 from chaos.toxiproxy.api import Api
 from chaos.trial.disks import data_dir
@@ -43,7 +43,6 @@ NODE: Final[Mapping[str, object]] = {
 CLUSTER: Final[Mapping[str, object]] = {
     "name": "chaos",
     "partitions": 64,
-    "bucket_types": BUCKET_TYPES,
     "stragglers_s_max": 2.0,
 }
 
@@ -166,9 +165,12 @@ def _cluster(
             (changes["redis_port"],) = free_ports(1)
         return dataclasses.replace(config, **changes)  # type: ignore[arg-type]
 
+    # Only where they are used: a type with one replica forbids replacing a dead node.
+    few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
+    cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}
     try:
         shared = Settings(
-            cluster=ClusterConfig(**{**CLUSTER, **plan.cluster}),  # type: ignore[arg-type]
+            cluster=ClusterConfig(**cluster),  # type: ignore[arg-type]
             node=NodeConfig(
                 node_id=NodeId("n1"),
                 data_dir=Path("data"),
