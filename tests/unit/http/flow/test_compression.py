@@ -1,11 +1,12 @@
 import asyncio
 import gzip
 import random
+import threading
 import zlib
 
 import pytest
 
-from dynamo.http.flow.compression import LOOP_BYTES_MAX, WAITING_MAX, Compressor
+from dynamo.http.flow.compression import AT_ONCE_MAX, LOOP_BYTES_MAX, WAITING_MAX, Compressor
 from dynamo.http.reply import HTML, PLAIN, VARY, Reply, Stream, text
 from tests.unit.http.talk import PLAIN as SENT_AS_PLAIN
 
@@ -154,12 +155,16 @@ async def test_large_values_are_compressed_in_threads_and_arrive_whole(talk):
 
 
 async def test_a_large_answer_is_sent_as_it_is_where_too_many_wait_for_a_thread():
-    compressor = Compressor()
+    compressor, all_began = Compressor(), threading.Event()
+    for _ in range(AT_ONCE_MAX):  # or a quick thread would make room for the next
+        compressor._threads.submit(all_began.wait, 60)
     large = Reply(200, PLAIN, bytes(LOOP_BYTES_MAX + 1))
-    replies = await asyncio.gather(
+    answers = asyncio.gather(
         *(compressor.compressed(large) for _ in range(WAITING_MAX + 3)),
         compressor.compressed(text(200, "small")),
     )
+    asyncio.get_running_loop().call_soon(all_began.set)
+    replies = await answers
     assert [reply is large for reply in replies] == [False] * WAITING_MAX + [True] * 3 + [False]
     assert await compressor.compressed(large) is not large
     compressor.close()
