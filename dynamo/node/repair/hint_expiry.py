@@ -23,14 +23,15 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from dynamo.core.codec import clock_of
+from dynamo.core.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError, Overloaded
-from dynamo.node.calls import Send, give, has
+from dynamo.errors import Corrupted, DynamoError, Overloaded
+from dynamo.node.calls import Send, call, give
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
@@ -205,22 +206,20 @@ class HintExpiry(Part):
         Raises:
             DynamoError: a node did not answer, or the disk cannot be read.
         """
-        target, key, timeout_s = row.target, row.key, self._replica_timeout_s
+        target, key = row.target, row.key
         state = self._hints.get(target, key)
         if state is None:
             return
-        # The clock of a large copy is told without reading it. Only a merge finds it damaged.
         clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
-            if is_small and await has(self._send, node, key, clock, timeout_s):
+            # The clock of a large copy is told without reading its record, which may be damaged.
+            # A copy with the very clock of a small hint is small too.
+            if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
             async with self._sending:
-                # Read it again: if the hint is gone, its key may have been forgotten everywhere.
-                state = self._hints.get(target, key)
-                if not self._delivers or state is None or clock_of(state) != clock:
+                if not await self._confirms(node, row, clock):
                     return
-                await give(self._send, node, key, state, timeout_s)
         gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def ended(_error: DynamoError | None) -> None:  # after a failure, the hint is found again
@@ -229,3 +228,23 @@ class HintExpiry(Part):
 
         self._hints.expire(target, key, clock, ended)
         await gone
+
+    async def _confirms(self, node: NodeId, row: HintRow, clock: bytes) -> bool:
+        """Whether a node has a hint's write in a sound record: it merges it, or sends its copy."""
+        if not self._delivers:
+            held = await self._held(node, row.key, version_only=False)
+            return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
+        # Read it again: if the hint is gone, its key may have been forgotten everywhere.
+        state = self._hints.get(row.target, row.key)
+        if state is None or clock_of(state) != clock:
+            return False
+        await give(self._send, node, row.key, state, self._replica_timeout_s)
+        return True
+
+    async def _held(self, node: NodeId, key: bytes, *, version_only: bool) -> bytes:
+        """A node's own copy or its clock; `MISSING` also if the record is damaged."""
+        request = ReplicaGet(key, "", version_only)
+        try:
+            return (await call(self._send, node, request, self._replica_timeout_s)).data
+        except Corrupted:
+            return MISSING

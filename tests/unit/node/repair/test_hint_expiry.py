@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.cluster.placement import Seat, first
 from dynamo.core.cluster.ring import Ring
-from dynamo.errors import BadRequest, PeerLost
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.errors import BadRequest, Corrupted, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
 from dynamo.node.replica.replica import Replica
@@ -94,7 +95,10 @@ class Keeper:
         if node in self.silent:
             respond(PeerLost("gone"))
         elif isinstance(request, ReplicaGet):
-            respond(self.replicas[node].get(request))
+            try:
+                respond(self.replicas[node].get(request))
+            except Corrupted as error:
+                respond(error)
         elif request.key in self.refused:
             respond(BadRequest("no"))
         else:
@@ -104,10 +108,10 @@ class Keeper:
         """What a replica holds."""
         return self.replicas[node].get(ReplicaGet(key(name), "", False)).data or None
 
-    async def keep(self, *names):
+    async def keep(self, *names, hint=VALUE):
         for name in names:
             told = Told()
-            self.store.merge(N2, key(name), VALUE, self.wall_ms(), told)
+            self.store.merge(N2, key(name), hint, self.wall_ms(), told)
             assert await told.error() is None
 
     async def give(self, node, held=VALUE):
@@ -198,15 +202,34 @@ async def test_two_primaries_on_one_machine_count_as_one(machines, left):
     assert await keeper.look() == left
 
 
-async def test_a_large_hint_is_not_dropped_for_the_clock_of_a_damaged_copy():
-    keeper, large, told = Keeper([N2, N1]), state(A, bytes(LARGE_BYTES_MIN)), Told()
-    keeper.store.merge(N2, K, large, keeper.wall_ms(), told)
-    assert await told.error() is None
-    await keeper.give(N1, large)
+LARGE = state(A, bytes(LARGE_BYTES_MIN))
+LARGE_AND_VALUE = encode_siblings(
+    decode_siblings(VALUE).merge(decode_siblings(state(B, bytes(LARGE_BYTES_MIN))))
+)
+with_large_copies = pytest.mark.parametrize(
+    ("hint", "held"), [(LARGE, LARGE), (VALUE, LARGE_AND_VALUE)], ids=["large hint", "small hint"]
+)
+
+
+@with_large_copies
+@pytest.mark.parametrize("delivers", [True, False])
+async def test_a_hint_is_not_dropped_for_the_clock_of_a_damaged_copy(hint, held, delivers):
+    keeper = Keeper([N2, N1], delivers=delivers)
+    await keeper.keep(b"k", hint=hint)
+    await keeper.give(N1, held)
     keeper.disks[N1].corrupt(Table.OBJECTS, b"\0\0" + K, random.Random(1))
     await keeper.grow_old()
+    assert await keeper.look() == (0 if delivers else 1)
+    assert (keeper.copy(N1) if delivers else keeper.store.get(N2, K)) == hint
+
+
+@with_large_copies
+async def test_a_hint_is_dropped_for_a_sound_large_copy_also_if_handoff_is_off(hint, held):
+    keeper = Keeper([N2, N1], delivers=False)
+    await keeper.keep(b"k", hint=hint)
+    await keeper.give(N1, held)
+    await keeper.grow_old()
     assert await keeper.look() == 0
-    assert keeper.copy(N1) == large
 
 
 async def test_a_hint_that_changed_meanwhile_stays():
@@ -230,6 +253,14 @@ async def test_nothing_is_sent_if_handoff_is_off():
     await keeper.grow_old()
     assert await keeper.look() == 1
     assert keeper.copy(N3, b"2") is None
+
+
+async def test_a_hint_stays_for_a_copy_without_its_write_if_handoff_is_off():
+    keeper = Keeper([N2, N1], delivers=False)
+    await keeper.keep(b"k")
+    await keeper.give(N1, state(B, b"another"))
+    await keeper.grow_old()
+    assert await keeper.look() == 1
 
 
 # -- when ------------------------------------------------------------------------------------------
