@@ -4,8 +4,9 @@ Nodes are numbers here. A row is the list of nodes that hold one partition.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import reduce
 from math import ceil, floor
-from operator import gt, lt
+from operator import add, gt, lt
 from typing import NamedTuple
 
 from dynamo.core.cluster.zones import Site, SpreadRule, spread
@@ -35,7 +36,8 @@ class _Domain(NamedTuple):
         return min(max(wanted, self.least), self.most)
 
     def _load_of_parts(self, rate: float) -> float:
-        return sum([part.load(rate) for part in self.parts])
+        # `sum` rounds differently since Python 3.12, which would break ties in a deal differently.
+        return reduce(add, [part.load(rate) for part in self.parts], 0.0)
 
     def shares(self, load: float, rate_max: int) -> Iterator[tuple[int, float]]:
         """Each of its nodes, with its part of a load."""

@@ -191,13 +191,14 @@ def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
     assert_even(born(members), 16)
 
 
-def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it():
+@pytest.mark.parametrize(("seed", "checksum"), [(1, 1146926560), (3, 3602241688)])
+def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it(seed, checksum):
     """A plan that a node of one release shows may be committed through a node of the other."""
-    # With this seed no tie depends on how a version of Python rounds a sum.
-    rng, now, members, dealt = random.Random(3), [()] * 32, {}, []
+    # With seed 1 a tie depends on how a sum is rounded; the checksum is that on Python 3.11.
+    rng, now, members, dealt = random.Random(seed), [()] * 32, {}, []
     for _ in range(20):
         members = {node: share for node, share in members.items() if rng.random() < 0.8}
         for number in rng.sample(range(14), 3):
             members[f"n{number}"] = Share(rng.choice([1, 1, 2, 5]), rng.choice("aabc"))
         dealt.append(now := deal(now, members, rng.choice([2, 3, 5])))
-    assert zlib.crc32(repr(dealt).encode()) == 3602241688
+    assert zlib.crc32(repr(dealt).encode()) == checksum
