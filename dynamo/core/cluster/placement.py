@@ -170,8 +170,10 @@ class Placement:
 
     @cached_property
     def sites(self) -> Mapping[NodeId, Site]:
-        """The zone and the machine of each member."""
-        return sites_of(self.members)
+        """The zone and the machine of each member. Nodes with a share set a machine's zone."""
+        dealt = sites_of({node: self.members[node] for node in self.staying})
+        by_machine = {site.machine: site for site in dealt.values()}
+        return {n: by_machine.get(site.machine, site) for n, site in sites_of(self.members).items()}
 
     @cached_property
     def machines(self) -> Mapping[NodeId, str]:

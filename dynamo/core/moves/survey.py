@@ -126,7 +126,7 @@ class Survey:
                 members[node] = seat._replace(state=SeatState.GONE)
             elif said and said.seat.voter and said.epoch == placement.epoch:
                 # In this epoch, so that a node with a new disk has seen that it had another one.
-                machine = said.seat.machine or seat.machine
+                machine = seat.machine if said.awaits_level else said.seat.machine
                 members[node] = seat._replace(voter=said.seat.voter, machine=machine)
             else:
                 members[node] = seat

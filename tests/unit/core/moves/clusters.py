@@ -48,7 +48,7 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
     for node in sorted({*placement.members, *special} - {*silent, *removed}):
         usual = Progress(
             epoch=placement.epoch,
-            seat=SEAT,
+            seat=SEAT._replace(machine=placement.members.get(node, SEAT).machine),
             copied=frozenset(copied),
             held_bytes=held_by(placement, node) * COPY_BYTES,
             room_bytes=10**12,

@@ -9,7 +9,7 @@ from dynamo.core.cluster.placement import SeatState, decode_placement
 from dynamo.core.moves import transitions
 from dynamo.core.moves.changes import Changes, planned
 from dynamo.core.moves.due import due
-from dynamo.core.moves.report import preview_of
+from dynamo.core.moves.report import preview_of, status_of
 from dynamo.core.moves.survey import Progress, decode_progress, encode_progress
 from dynamo.errors import BadRequest
 from tests.unit.core.moves.clusters import N_IS_3, SEAT, TYPE, born, finished, held_by, surveyed
@@ -51,6 +51,19 @@ def test_members_that_turn_out_to_share_a_machine_are_moved_apart():
     after = next_of(surveyed(born(4), **told))
     assert machines_of(after) == {3}
     assert next_of(surveyed(finished(after))) is None
+
+
+def test_a_node_that_names_no_machine_any_more_is_a_machine_by_itself():
+    placement = on_machines(6, 3)
+    assert next_of(surveyed(placement, n4={"seat": SEAT})).machines["n4"] == "n4"
+    assert next_of(surveyed(placement, n4={"seat": SEAT, "awaits_level": True})) is None
+
+
+def test_a_gateway_does_not_decide_the_zone_of_its_machine():
+    gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
+    status = status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
+    zones = {share.node: share.zone for share in status.nodes}
+    assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 
 
 def test_a_successor_on_another_machine_gets_no_place_beside_its_neighbours():
