@@ -192,9 +192,11 @@ def test_an_empty_disk_is_prepared_when_it_meets_its_cluster():
     in_world(1, THREE, scenario)
 
 
-def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level():
+@pytest.mark.parametrize("settings", [{}, {"machine": "m1"}], ids=["plain", "with a machine"])
+def test_a_founder_that_lost_its_disk_and_reaches_nobody_raises_no_level(settings):
     async def scenario(world):
         await at_level_1(world)
+        world.machines["n1"].settings = settings
         for name in world.names:
             world.crash(name)
         world.wipe("n1")

@@ -150,11 +150,12 @@ class Upgrade(Part):
         """This node founds a cluster, which gets the highest level once all seeds are in it.
 
         Until then this may be a founder that lost its disk and is cut off from an older cluster.
-        But if the settings of a node need the level (`is_needed`), such a cluster would have it.
+        If the settings of a node need the level (`is_needed`), a second seed is enough.
         """
         self._founded_ms = born_ms
         there = {self._view.me, *self._view.peers()}
-        await self._run_if_all_seeds_are_in(self._seeds if is_needed else there)
+        is_enough = is_needed and len(self._seeds & there) > 1
+        await self._run_if_all_seeds_are_in(self._seeds if is_enough else there)
         self._is_due.set()
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
