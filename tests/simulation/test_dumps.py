@@ -15,6 +15,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Update
 from dynamo.core.dumps.contents import Cursor, PageGiven, PageWanted, Preparation, Selection
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
+from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
@@ -25,6 +26,7 @@ from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, until
 
@@ -221,6 +223,25 @@ def test_one_node_may_be_down_unless_a_bucket_takes_writes_with_one_copy():
             await dumped(world)
 
     in_world(0, THREE, scenario)
+
+
+def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
+    async def scenario(world):
+        world.machines["n4"].settings = {"weight": 0}
+        await world.start_all()
+        await put(world, "n4", KEY, "v", W2)
+        world.crash("n4")
+        assert KEY in states_in(await dumped(world))
+        world.crash("n3")
+        with pytest.raises(NotReady, match="n3 and n4"):
+            await dumped(world)
+        await world.start("n3")
+        await until(lambda: "n3" in world.node("n1").view.reachable, within_s=10)
+        await changed(world, Changes(dead=["n4"]))
+        world.crash("n3")
+        assert KEY in states_in(await dumped(world))
+
+    in_world(0, replace(THREE, nodes=4), scenario)
 
 
 def test_damaged_records_count_as_silent_nodes():

@@ -96,6 +96,17 @@ def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
     in_world(1, Options(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
 
 
+def test_the_first_machine_founds_its_cluster_when_a_second_seed_comes():
+    async def scenario(world):
+        await asyncio.gather(*map(world.start, ["n1", "n3"]))
+        await asyncio.sleep(10)
+        assert world.node("n1").ring.placement is None
+        await world.start_all()
+        assert machines_of(world, world.node("n1").view.placement.voters) == {"m1", "m2"}
+
+    in_world(1, Options(nodes=4, seeds=2, shared=2, partitions=8), scenario)
+
+
 @pytest.mark.parametrize(
     "settings", [{"machine": "n1"}, pytest.param({"weight": 0}, marks=pytest.mark.thorough)]
 )
@@ -140,6 +151,22 @@ def test_a_gateway_serves_and_holds_nothing(gateway):
         await delete(world, gateway, KEYS[0], READ, WRITE)
         await until(lambda: not holders(world, KEYS[0]), within_s=60, every_s=1)
         assert (await health(world)).verdict.tone == "ok"
+
+    cluster = replace(THREE.cluster, stragglers_s_max=2)
+    in_world(1, replace(THREE, nodes=4, cluster=cluster), scenario)
+
+
+def test_a_gateway_that_is_down_keeps_tombstones_until_it_is_declared_dead():
+    async def scenario(world):
+        world.machines["n4"].settings = {"weight": 0}
+        await world.start_all()
+        await put(world, "n4", KEYS[0], "v", WRITE)
+        world.crash("n4")
+        await delete(world, "n1", KEYS[0], READ, WRITE)
+        await asyncio.sleep(40)
+        assert holders(world, KEYS[0])
+        await changed(world, Changes(dead=["n4"]))
+        await until(lambda: not holders(world, KEYS[0]), within_s=40, every_s=1)
 
     cluster = replace(THREE.cluster, stragglers_s_max=2)
     in_world(1, replace(THREE, nodes=4, cluster=cluster), scenario)
