@@ -39,7 +39,5 @@ def unlike_plan(trial: Trial) -> str:
         return f"{given_up} of {len(trial.operations)} requests were never sent: {OVERFULL}"
     late_s = trial.head.figures.get(LATE, 0.0)
     if late_s > LATE_S_MAX:
-        return (
-            f"a request was sent {late_s:.1f} s late, of {LATE_S_MAX:g} s: the machine is too busy"
-        )
+        return f"the machine was too busy: the lab ran {late_s:.1f} s late (limit {LATE_S_MAX:g} s)"
     return ""

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from chaos.checkers import coverage, lost_writes, reads
+from chaos.checkers import coverage, health, lost_writes, reads
 from chaos.checkers.last_write_wins import lost_updates
 from chaos.checkers.rules import standard
 from chaos.checkers.staleness import read_checks
@@ -126,7 +126,8 @@ def spoiled(experiment: Experiment, trial: Trial) -> str:
 def to_the_end(trial: Trial) -> RuleOutcome:
     """A trial is cut short if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
-    return stated(TO_THE_END, trial, why or "every planned step was done", holds=not why)
+    said = why or "every planned step was done"
+    return stated(TO_THE_END, trial, said, holds=not why, unknown=why and health.starved(trial))
 
 
 def all_sent(trial: Trial) -> RuleOutcome:
@@ -134,7 +135,7 @@ def all_sent(trial: Trial) -> RuleOutcome:
     late_s = trial.head.figures.get(LATE, 0.0)
     said = f"all {len(trial.operations)} requests were sent, none more than {late_s:.1f} s late"
     if trial.head.repeated:
-        said += f"; the trial was repeated because at first {trial.head.repeated}"
+        said += f"; the trial was repeated because in the first attempt {trial.head.repeated}"
     return stated(SENT, trial, said, unknown=unlike_plan(trial))
 
 

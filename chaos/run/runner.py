@@ -1,19 +1,10 @@
 """Runs an experiment: each trial with a cluster of its own, from the wiring to the recording."""
 
 import asyncio
-import json
 import platform
 import shutil
 import time
-from collections.abc import (
-    AsyncIterator,
-    Callable,
-    Collection,
-    Coroutine,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from importlib import metadata
@@ -32,13 +23,12 @@ from chaos.host.waiting import until
 from chaos.model.recording import Probe, Recording, Run, Trial, TrialHead, save_run, save_trial
 from chaos.toxiproxy.api import Api
 from chaos.trial import cluster as lab
-from chaos.trial import self_checks
+from chaos.trial import logs, self_checks
 from chaos.trial.plan import TrialPlan
 from chaos.trial.sampling import Sampler
 from chaos.trial.stage import Stage
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster_directory import remove_secrets
-from dynamo.local.node_process import NodeProcess
 from dynamo.version import VERSION
 
 REQUEST_S: Final = 1.0
@@ -46,8 +36,6 @@ REQUEST_S: Final = 1.0
 
 _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
-_LINE_MAX: Final = 500
-_CRASH: Final = ("Traceback", "exception was never retrieved", "was never awaited")
 
 _T = TypeVar("_T")
 
@@ -242,8 +230,8 @@ async def _performed(experiment: Experiment, stage: Stage, probes: Sequence[Prob
     try:
         await experiment.perform(stage)
     except LabError as error:
-        is_the_stores = isinstance(error, NodeLost) or bool(_dead(nodes))
-        if not is_the_stores and all(probe.passed for probe in probes):
+        is_lost = any(node.state in ("died", "starting") for node in nodes.values())
+        if not (is_lost or isinstance(error, NodeLost)) and all(probe.passed for probe in probes):
             raise
         stage.say(f"cut short: {error}")
         return str(error)
@@ -257,21 +245,12 @@ async def _performed(experiment: Experiment, stage: Stage, probes: Sequence[Prob
 
 async def _died(stage: Stage) -> list[str]:
     """The nodes that exited by themselves. They are restarted, so that their data can be read."""
-    died = _dead(stage.lab.nodes)
+    died = [logs.exit_of(node) for node in stage.lab.nodes.values() if node.state == "died"]
     if died:
         stage.say("; ".join(died))
         with suppress(ClusterError):  # then what they hold is not known, and that is said
             await stage.revive()
     return died
-
-
-def _dead(nodes: Mapping[str, NodeProcess]) -> list[str]:
-    return [
-        f"{name} {'ended by itself' if node.state == 'died' else 'does not serve'};"
-        f" its last words: {node.last_words()[:_LINE_MAX]}"
-        for name, node in nodes.items()
-        if node.state in ("died", "starting")
-    ]
 
 
 async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
@@ -295,27 +274,10 @@ def _problems(nodes: Path, expected: Collection[str] = ()) -> list[str]:
     remove_secrets(nodes)
     for node in sorted(path for path in nodes.iterdir() if path.is_dir()):
         for log in sorted(node.glob("log*")):
-            few = islice(_error_lines(log, expected), _PROBLEMS_MAX - len(found))
+            few = islice(logs.error_lines(log, expected), _PROBLEMS_MAX - len(found))
             found += [f"{node.name}: {line}" for line in few]
         shutil.rmtree(node / "data", ignore_errors=True)
     return found
-
-
-def _error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
-    with log.open(errors="replace") as lines:
-        for line in lines:
-            is_error = _level(line) in ("error", "critical")
-            is_expected = any(part in line for part in expected)
-            if any(mark in line for mark in _CRASH) or (is_error and not is_expected):
-                yield line.rstrip()[:_LINE_MAX]
-
-
-def _level(line: str) -> str:
-    try:
-        entry = json.loads(line)
-    except ValueError:
-        return ""
-    return str(entry.get("level", "")).lower() if isinstance(entry, dict) else ""
 
 
 def _versions() -> dict[str, str]:

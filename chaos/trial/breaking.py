@@ -6,14 +6,7 @@ Each fault is a context manager. It is logged, and is undone when its block ends
 import asyncio
 import dataclasses
 import itertools
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Collection,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from typing import Final
 
@@ -35,7 +28,7 @@ from chaos.model.faults import (
 )
 from chaos.model.links import PAST, CutKind, Link, Toxic, Way, disturb_each, unanswered
 from chaos.model.recording import Edge, Fault, Mark
-from chaos.trial import disks
+from chaos.trial import disks, logs
 from chaos.trial.cluster import Lab
 from chaos.trial.fault_log import FaultLog, Pair
 from chaos.trial.plan import Change
@@ -240,7 +233,7 @@ class Breaker:
         """The node's process. Raises `NodeLost` if it has died, which a kill would hide."""
         process = self.lab.nodes[node]
         if process.state == "died":
-            raise NodeLost(f"{node} ended by itself; its last words: {process.last_words()}")
+            raise NodeLost(logs.exit_of(process))
         return process
 
     @asynccontextmanager
@@ -386,7 +379,8 @@ class Breaker:
             await process.start()
             await process.ready()
         except StartupError as error:
-            raise NodeLost(f"a node did not come back: {error}") from error
+            why = logs.exit_of(process) if process.state == "died" else error
+            raise NodeLost(f"a node did not come back: {why}") from error
 
     async def _timed(self, work: Awaitable[object]) -> Edge:
         begun_s = self.clock_s()

@@ -56,10 +56,9 @@ class Load:
     Attributes:
         sent: steps begun.
         never_sent: arrivals that found too many steps of their client under way; with any of them
-            the trial says nothing (`arrivals.never_sent`).
-        overdue: arrivals of sequential streams whose turn had not come when the load was stopped.
-        late_s_max: how long an arrival waited for the lab, at most: one that is too slow for its
-            load.
+            the trial is invalid (`arrivals.unlike_plan`).
+        overdue: steps that were due at the end, but whose client was busy with an earlier one.
+        late_s_max: the most that the lab itself was behind its plan, also while the load paused.
     """
 
     def __init__(
@@ -142,10 +141,10 @@ class Load:
             if not await self._is_due(due_s):
                 self.overdue += _passed(due_s, plan, self._clock_s())
                 return
+            late_s = self._late_s(max(due_s, free_s))
             if self._is_paused():
                 continue
             self.sent += 1
-            late_s = self._late_s(max(due_s, free_s))
             await stream.workload.step(stream.client, _own(rng), due_s + late_s)
             free_s = self._clock_s()
 
@@ -156,9 +155,9 @@ class Load:
         for due_s in plan:
             if not await self._is_due(due_s):
                 return
+            intended_s = due_s + self._late_s(due_s)
             if self._is_paused():
                 continue
-            intended_s = due_s + self._late_s(due_s)
             step_rng = _own(rng)
             if lanes.taken >= self._under_way_max:
                 self._give_up(stream, due_s)

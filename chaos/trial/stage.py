@@ -12,13 +12,7 @@ What can be broken, and how, is in `breaking.py`.
 
 import asyncio
 import dataclasses
-from collections.abc import (
-    AsyncIterator,
-    Callable,
-    Iterable,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Final
@@ -150,18 +144,15 @@ class Stage(Breaker):
             for name in names
         ]
         self.mark("warm")
-        async with Load(
-            streams, self.history, self.rng, is_paused=lambda: self.pauses > 0
-        ).running() as load:
-            yield load
-        counted = {
-            "arrivals": load.sent,
-            "arrivals never sent": load.never_sent,
-            "arrivals whose turn never came": load.overdue,
-        }
-        for name, count in counted.items():
-            self.count(name, count)
-        self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
+        load = Load(streams, self.history, self.rng, is_paused=lambda: self.pauses > 0)
+        try:
+            async with load.running():
+                yield load
+        finally:  # a trial that is cut short must still show whether the machine was too busy
+            self.count("arrivals", load.sent)
+            self.count("arrivals never sent", load.never_sent)
+            self.count("arrivals whose turn never came", load.overdue)
+            self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
     async def differing(self) -> int:
         """How many objects differ between their primaries.

@@ -62,6 +62,8 @@ class Node:
     state: str = "serving"
     comes_back: bool = True
     is_wipeable: bool = True
+    exit_status: int = 3
+    last_line: str = "Error: no such disk"
 
     def __post_init__(self) -> None:
         self.config = NodeConfig(node_id=NodeId(self.name), data_dir=Path(self.name))
@@ -96,7 +98,7 @@ class Node:
         assert self.state == "serving"
 
     def last_words(self) -> str:
-        return "its last words"
+        return self.last_line
 
     def _become(self, state: str, by: str) -> None:
         self.state = state

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from chaos.checkers import health
 from chaos.experiments.experiment import Experiment
 from chaos.model.arrivals import LATE_S_MAX, OVERFULL
 from chaos.model.findings import (
@@ -20,7 +21,7 @@ from chaos.model.recording import LATE, Outcome, Recording, Trial
 from chaos.run.judging import AS_PREDICTED, SENT, TO_THE_END, TRIED, all_sent, judge, notes, spoiled
 from chaos.trial.plan import TrialPlan
 from chaos.trial.stage import Stage
-from tests.unit.chaos.checkers.histories import LWW, Told, probe
+from tests.unit.chaos.checkers.histories import LWW, Told, probe, sample
 from tests.unit.chaos.experiments.recordings import named, recording
 
 PASS, FAIL, INVALID = Verdict.PASS, Verdict.FAIL, Verdict.INVALID
@@ -307,6 +308,32 @@ def test_of_a_script_that_was_cut_short_nothing_is_concluded_and_it_is_no_pass()
     assert short.findings.observed == "It was cut short, in t: the nodes do not notice."
     leaking = healthy(cut_short="it", probes=(probe("leak test", passed=False),))
     assert judged(leaking).verdict is INVALID
+
+
+def not_back(late_s, state="starting", problems=()):
+    """A trial that ended because n3 did not serve after a restart."""
+    trial = healthy(cut_short="n3 did not come back", figures={LATE: late_s}, problems=problems)
+    last = msgspec.structs.replace(sample(9.0), states={"n1": "serving", "n3": state})
+    return msgspec.structs.replace(trial, samples=(*trial.samples, last))
+
+
+@pytest.mark.parametrize(
+    ("trial", "verdict"),
+    [
+        (not_back(LATE_S_MAX + 1), INVALID),
+        (not_back(LATE_S_MAX), FAIL),
+        (not_back(LATE_S_MAX + 1, problems=("n3: Traceback",)), FAIL),
+        (not_back(LATE_S_MAX + 1, "died", problems=("n3 exited by itself",)), FAIL),
+    ],
+    ids=["starved", "not starved", "logged an error", "died"],
+)
+def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(trial, verdict):
+    judgement = judged(trial)
+    assert of_rule(judgement, health.RULE).verdict is verdict
+    assert "n3" in of_rule(judgement, health.RULE).said
+    assert of_rule(judgement, TO_THE_END).verdict is verdict
+    assert judgement.verdict is verdict
+    assert bool(spoiled(Concluding(Findings()), trial)) == (verdict is INVALID)
 
 
 def test_a_trial_that_the_machine_spoiled_is_repeated_unless_a_rule_was_broken():

@@ -130,9 +130,26 @@ async def test_a_node_that_ends_by_itself_is_a_problem_of_the_store() -> None:
     stage = cluster.stage()
     assert await _performed(Script(die), stage, ()) == ""
     died = await _died(stage)
-    assert died == ["n2 ended by itself; its last words: its last words"]
+    assert died == ["n2 exited by itself with status 3; its log ends with: Error: no such disk"]
     assert cluster.done == ["n2 started"]
     assert stage.serving == NAMES
+
+
+@pytest.mark.parametrize(("level", "is_quoted"), [("info", False), ("error", True)])
+async def test_a_routine_line_of_the_log_is_not_quoted_as_the_cause_of_an_exit(level, is_quoted):
+    cluster = Cluster()
+    cluster.nodes["n2"].state = "died"
+    cluster.nodes["n2"].last_line = json.dumps({"level": level, "message": "slow request"})
+    [said] = await _died(cluster.stage())
+    assert ("slow request" in said) == is_quoted
+
+
+async def test_a_node_that_is_still_starting_cuts_the_trial_short_but_has_not_died():
+    cluster = Cluster()
+    cluster.nodes["n2"].state = "starting"
+    stage = cluster.stage()
+    assert await _performed(Script(fail), stage, (WORKS,))
+    assert await _died(stage) == []
 
 
 async def test_what_a_node_holds_that_cannot_be_started_again_is_not_known() -> None:

@@ -12,7 +12,7 @@ from chaos.errors import ClusterError, NodeLost
 from chaos.host import waiting
 from chaos.model.faults import Cut, Killed, Paused, Scheduled
 from chaos.model.links import CutKind, Link, Stream, latency, one_way, replies_only, split
-from chaos.model.recording import Edge, Fault
+from chaos.model.recording import LATE, Edge, Fault
 from chaos.trial import stage as stage_module
 from chaos.trial.playing import play
 from chaos.trial.sampling import WATCHED_MAX
@@ -342,6 +342,19 @@ async def test_a_load_lasts_as_long_as_its_block_and_is_counted(cluster: Cluster
     assert stage.figures["arrivals"] == once + load.sent
 
 
+async def test_a_load_that_is_cut_short_still_says_how_late_it_was(cluster):
+    stage, workload = cluster.stage(), Steps()
+
+    async def lose_a_node():
+        async with stage.load(Traffic(workload=workload, rate_hz=500)), asyncio.timeout(5):
+            await workload.begun.wait()
+            raise NodeLost("n1 did not come back")
+
+    with pytest.raises(NodeLost):
+        await lose_a_node()
+    assert stage.figures[LATE] > 0  # each look at this clock takes a second
+
+
 async def test_the_one_who_waits_is_told_what_is_going_on(cluster: Cluster) -> None:
     stage = cluster.stage()
     await stage.last(0, "all is well")
@@ -377,7 +390,7 @@ async def test_a_node_that_does_not_come_back_keeps_no_other_from_it(cluster):
 async def test_a_crash_is_not_hidden_by_the_next_kill(cluster):
     stage = cluster.stage()
     cluster.nodes["n1"].state = "died"
-    with pytest.raises(NodeLost, match="n1 ended by itself"):
+    with pytest.raises(NodeLost, match="n1 exited by itself"):
         async with stage.killed("n1"):
             pass
 

@@ -1,0 +1,37 @@
+"""What the logs of the nodes say about crashes."""
+
+import json
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Final
+
+from dynamo.local.node_process import NodeProcess
+
+_LINE_MAX: Final = 500
+_CRASH: Final = ("Traceback", "exception was never retrieved", "was never awaited")
+
+
+def error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
+    """Uncaught exceptions, and errors that contain none of the `expected` texts."""
+    with log.open(errors="replace") as lines:
+        for line in lines:
+            is_error = _level(line) in ("error", "critical")
+            is_expected = any(part in line for part in expected)
+            if any(mark in line for mark in _CRASH) or (is_error and not is_expected):
+                yield line.rstrip()[:_LINE_MAX]
+
+
+def exit_of(node: NodeProcess) -> str:
+    """Says that a node died. Quotes the end of its log only if that may be the cause."""
+    said = f"{node.config.node_id} exited by itself with status {node.exit_status}"
+    line = node.last_words()
+    is_routine = _level(line) in ("debug", "info", "warning")
+    return said if is_routine else f"{said}; its log ends with: {line[:_LINE_MAX]}"
+
+
+def _level(line: str) -> str:
+    try:
+        entry = json.loads(line)
+    except ValueError:
+        return ""
+    return str(entry.get("level", "")).lower() if isinstance(entry, dict) else ""
