@@ -20,8 +20,8 @@ _Send = Callable[..., Awaitable[Any]]
 class BulkBucket:
     """`get`, `put` and `delete` of a `BucketClient`. A request has the options of its first key."""
 
-    def __init__(self, bucket: BucketClient) -> None:
-        self._bucket = bucket
+    def __init__(self, bucket: BucketClient, owner: asyncio.TaskGroup) -> None:
+        self._bucket, self._owner = bucket, owner
         self._open: dict[_Send, tuple[list[object], asyncio.Task[list[Any]]]] = {}
 
     async def get(self, key: str, **options: object) -> object:
@@ -44,7 +44,7 @@ class BulkBucket:
 
     async def _join(self, send: _Send, item: object, options: dict[str, object]) -> object:
         if send not in self._open:
-            self._open[send] = [], asyncio.create_task(self._send(send, options))
+            self._open[send] = [], self._owner.create_task(self._send(send, options))
         items, results = self._open[send]
         position = len(items)
         items.append(item)
@@ -58,3 +58,5 @@ class BulkBucket:
             return await send(items, **options) or [None] * len(items)
         except BulkError as error:
             return error.results
+        except DynamoError as error:  # for the callers; raised, it would end the owner's group
+            return [error] * len(items)

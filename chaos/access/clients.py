@@ -226,9 +226,9 @@ class LabClient:
         lane.name = f"{self.base}.{number}"
         return lane
 
-    def in_bulk(self, mode: Mode, bucket: str, node: str) -> "LabClient":
+    def in_bulk(self, mode: Mode, bucket: str, node: str, owner: asyncio.TaskGroup) -> "LabClient":
         """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
-        joined = cast("BucketClient", BulkBucket(self._bucket(node, mode, bucket)))
+        joined = cast("BucketClient", BulkBucket(self._bucket(node, mode, bucket), owner))
         client = copy.copy(self)
         client.nodes, client._buckets = (node,), {(node, mode.bucket_type, bucket): joined}
         return client

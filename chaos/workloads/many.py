@@ -35,6 +35,7 @@ class Batches(Deletes):
         super().__init__(mode, keys=keys, name=name)
 
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        client = client.in_bulk(self.mode, self.bucket, client.draw_node(rng))
-        keys = rng.sample(self.keys, _BATCH_KEYS)
-        await asyncio.gather(*(self._change(client, key, rng, intended_s) for key in keys))
+        async with asyncio.TaskGroup() as group:
+            client = client.in_bulk(self.mode, self.bucket, client.draw_node(rng), group)
+            for key in rng.sample(self.keys, _BATCH_KEYS):
+                group.create_task(self._change(client, key, rng, intended_s))

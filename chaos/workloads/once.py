@@ -40,8 +40,10 @@ class Once(Workload):
     async def step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if self._left:
             node = client.draw_node(rng)
-            client = client.in_bulk(self.mode, self.bucket, node) if self._burst > 1 else client
-            await self.write(client, node, self._left, self._burst, intended_s)
+            async with asyncio.TaskGroup() as group:
+                if self._burst > 1:
+                    client = client.in_bulk(self.mode, self.bucket, node, group)
+                await self.write(client, node, self._left, self._burst, intended_s)
         else:
             await self._get(client, rng.choice(self.keys), rng, intended_s)
 

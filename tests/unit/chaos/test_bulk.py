@@ -1,0 +1,49 @@
+"""Requests of one turn of the loop become one bulk request, which ends with its owner."""
+
+import asyncio
+
+from chaos.access.bulk import BulkBucket
+from dynamo.errors import DeadlineExceeded
+
+
+class Bucket:
+    """Fails each request with `error`, or never answers."""
+
+    def __init__(self, error=None):
+        self.error, self.requests, self.begun, self.has_ended = error, [], asyncio.Event(), False
+
+    async def get_many(self, keys):
+        self.requests.append(keys)
+        self.begun.set()
+        try:
+            if self.error is None:
+                await asyncio.Event().wait()
+            raise self.error
+        finally:
+            await asyncio.sleep(0)  # closing a connection takes its time
+            self.has_ended = True
+
+
+async def test_a_request_that_fails_as_a_whole_fails_each_key_and_not_the_owner():
+    bucket = Bucket(DeadlineExceeded(definite=True))
+    async with asyncio.TaskGroup() as group:
+        bulk = BulkBucket(bucket, group)
+        results = await asyncio.gather(bulk.get("a"), bulk.get("b"), return_exceptions=True)
+    assert bucket.requests == [["a", "b"]]
+    assert results == [bucket.error, bucket.error]
+
+
+async def test_a_request_has_ended_when_its_cancelled_owner_has():
+    bucket, callers = Bucket(), []
+
+    async def step():
+        async with asyncio.TaskGroup() as group:
+            callers.append(asyncio.create_task(BulkBucket(bucket, group).get("a")))
+            await asyncio.Event().wait()
+
+    owner = asyncio.create_task(step())
+    await bucket.begun.wait()
+    owner.cancel()
+    await asyncio.wait([owner])
+    assert bucket.has_ended
+    await asyncio.wait(callers)
