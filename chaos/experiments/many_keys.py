@@ -8,11 +8,13 @@ from chaos.experiments.moves import by_phase
 from chaos.model.faults import Cut, known
 from chaos.model.links import PAST, CutKind, split
 from chaos.model.modes import Mode
+from chaos.trial.cluster import CLUSTER
 from chaos.trial.plan import NODES, TrialPlan, in_each
-from chaos.workloads.many import LISTED, Batches, Lists
+from chaos.workloads.many import LISTED, Batches, Lists, LongLists
 
 SIDES = {"A": NODES[:1], "B": NODES[1:3]}
 HALVES = split(list(SIDES.values()))
+LONG_KEYS = 600  # a node lists 500 keys of a partition in one page
 
 
 class ManyKeys(Experiment):
@@ -40,6 +42,9 @@ class ManyKeys(Experiment):
                 sides=SIDES,
                 load=(
                     *in_each([LISTED], Lists, 45, keys=40),
+                    *in_each(
+                        [LISTED], LongLists, 15, keys=LONG_KEYS, partitions=CLUSTER["partitions"]
+                    ),
                     *in_each([LISTED, Mode(r=1, w=1, sloppy=True)], Batches, 6, keys=20),
                 ),
                 faults=(known(Cut(ways=HALVES, kind=CutKind(cut), said="n1 | n2 n3"), 2),),

@@ -1,12 +1,17 @@
 """Lists and bulk requests, of keys that are written, deleted and written again."""
 
 import asyncio
+from collections.abc import Mapping
+from itertools import count, islice
 from random import Random
 from typing import Final
 
 from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
 from chaos.workloads.deletes import Deletes
+from chaos.workloads.workload import in_turn
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import Key, encode_key
 
 LISTED: Final = Mode(r=2, w=2, sloppy=False)
 """The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
@@ -26,6 +31,20 @@ class Lists(Deletes):
             await client.list_keys(self.mode, self.bucket, client.draw_node(rng))
         else:
             await super().step(client, rng, intended_s)
+
+
+class LongLists(Lists):
+    """All keys are in the first of `partitions` and exist from the start, so lists need pages."""
+
+    def __init__(self, mode: Mode, *, keys: int, partitions: int) -> None:
+        super().__init__(mode, keys=0, name="long-lists")
+        ring, bucket = Ring(partitions), (mode.bucket_type.encode(), self.bucket.encode())
+        names = (f"k{number}" for number in count())
+        first = (k for k in names if ring.partition_of(encode_key(Key(*bucket, k.encode()))) == 0)
+        self.keys = tuple(islice(first, keys))
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        await self._preload(in_turn(self.keys, clients), returning=False)
 
 
 class Batches(Deletes):

@@ -10,6 +10,7 @@ from aiohttp import web
 
 from chaos.access.clients import History, LabClient
 from chaos.errors import ClusterError
+from chaos.experiments.many_keys import ManyKeys
 from chaos.model.modes import Conflicts, Mode
 from chaos.model.recording import Action, Operation, Outcome
 from chaos.workloads.blind import UNSETTLED_MAX, Blind
@@ -18,9 +19,13 @@ from chaos.workloads.cart import ITEMS_MAX, Cart
 from chaos.workloads.claims import Claims
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.elements import cart_outcome, elements, set_outcome
+from chaos.workloads.many import LongLists
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import PRELOAD, UNKNOWN_MAX, Workload
+from dynamo.core.cluster.ring import Ring
+from dynamo.core.ids import Key, encode_key
+from dynamo.node.coverage.scans import PAGE_KEYS
 from tests.unit.chaos.little_store import LittleStore, little_store
 
 MODE = Mode(r=2, w=2, sloppy=False)
@@ -268,3 +273,11 @@ async def test_blind_writes_are_settled_before_they_pile_up(
     blind = [op for op in operations if op.is_write and op.based_on is None]
     assert len(blind) > 100
     assert UNSETTLED_MAX <= store.siblings < 30
+
+
+def test_the_long_lists_of_many_keys_have_more_than_a_page_in_one_partition():
+    [flow] = [flow for flow in ManyKeys().trials(["drop"], 1)[0].load if flow.workload is LongLists]
+    ring = Ring(flow.options["partitions"])
+    keys = {encode_key(Key(*map(str.encode, place))) for place in flow.make().objects()}
+    assert len({ring.partition_of(key) for key in keys}) == 1
+    assert len(keys) > 1.1 * PAGE_KEYS  # clients delete some
