@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
-from types import TracebackType
 from typing import Final, Self, cast
 
 import msgspec
@@ -212,12 +211,7 @@ class LabClient:
             self._clients[node] = await self._open.enter_async_context(client)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()
 
     def lane(self, number: int) -> "LabClient":
@@ -386,12 +380,7 @@ class LabClient:
             note=note,
         )
         work = self._bucket(node, mode, bucket).delete(
-            key,
-            context=based_on.context,
-            r=mode.r,
-            w=mode.w,
-            dw=mode.w,
-            sloppy_quorum=mode.sloppy,
+            key, context=based_on.context, r=mode.r, w=mode.w, dw=mode.w, sloppy_quorum=mode.sloppy
         )
         return await self._done(asked, work)
 
@@ -433,11 +422,7 @@ class LabClient:
             not shown or len(found.siblings) > len(found.values)
         )
         self.history.end(
-            asked,
-            Outcome.OK,
-            status=_status_of(found),
-            shown=shown,
-            shown_deleted=is_deleted,
+            asked, Outcome.OK, status=_status_of(found), shown=shown, shown_deleted=is_deleted
         )
         return Reply(index=asked.index, outcome=Outcome.OK, shown=shown, context=found.context)
 

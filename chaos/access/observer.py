@@ -8,7 +8,6 @@ import base64
 import binascii
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from types import TracebackType
 from typing import Final, Self, TypeVar, cast
 
 from chaos.errors import ClusterError
@@ -45,12 +44,7 @@ class Observer:
             self._eyes[node] = await self._open.enter_async_context(client)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()
 
     async def figures(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:

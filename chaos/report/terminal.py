@@ -14,14 +14,7 @@ from chaos.model.findings import Availability, Figure, Judgement, Verdict
 from chaos.model.recording import Recording, Trial
 from chaos.report.counterexample import counterexamples
 from chaos.report.grouping import rules_of
-from chaos.report.times import (
-    answered_by_bin,
-    bins_of,
-    fault_spans,
-    load_of,
-    modes_of,
-    until_s,
-)
+from chaos.report.times import answered_by_bin, bins_of, fault_spans, load_of, modes_of, until_s
 from chaos.report.words import NOTHING, SIGNS, apart, banner, clean, number
 
 _COLOURS: Final[dict[Verdict, str]] = {

@@ -10,11 +10,7 @@ from chaos.model.findings import Figure, RuleOutcome, Verdict, deciding
 
 NOTHING = "-"
 
-SIGNS: Final[dict[Verdict, str]] = {
-    Verdict.PASS: "✔",
-    Verdict.FAIL: "✘",
-    Verdict.INVALID: "⚠",
-}
+SIGNS: Final[dict[Verdict, str]] = {Verdict.PASS: "✔", Verdict.FAIL: "✘", Verdict.INVALID: "⚠"}
 
 MEANINGS: Final[dict[Verdict, str]] = {
     Verdict.PASS: "Every rule held, and faults and load were as planned.",

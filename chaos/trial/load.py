@@ -21,6 +21,7 @@ from chaos.access.clients import History, LabClient
 from chaos.errors import SettingError
 from chaos.model.arrivals import OVERFULL, evenly, poisson
 from chaos.model.recording import Action, Outcome
+from chaos.toxiproxy.api import together
 from chaos.workloads.workload import Workload
 
 UNDER_WAY_MAX: Final = 90
@@ -122,13 +123,10 @@ class Load:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
         """Run the load during the block. An exception in a step ends the block and is raised."""
-        try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self.run())
-                yield self
-                self.stop()
-        except BaseExceptionGroup as failures:
-            raise _first(failures) from None
+        async with together() as group:
+            group.create_task(self.run())
+            yield self
+            self.stop()
 
     def _plan(self, stream: Stream, rng: Random) -> Iterator[float]:
         begun_s = self._clock_s()
@@ -245,12 +243,6 @@ def _passed(first_s: float, plan: Iterator[float], now_s: float) -> int:
         passed += 1
         at_s = next(plan)
     return passed
-
-
-def _first(failures: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first exception. The others usually follow from it."""
-    first = failures.exceptions[0]
-    return _first(first) if isinstance(first, BaseExceptionGroup) else first
 
 
 def _check(streams: Sequence[Stream]) -> None:
