@@ -338,13 +338,11 @@ class Scratch:
         api: of the Toxiproxy server.
         spec: its proxy.
         done: whole frames that it has got.
-        pieces: in how many pieces its bytes came.
     """
 
     api: Api
     spec: ProxySpec
     done: int = 0
-    pieces: int = 0
     _server: asyncio.Server | None = None
     _connections: list[Connection] = field(default_factory=list)
     _writers: list[asyncio.StreamWriter] = field(default_factory=list)
@@ -389,7 +387,6 @@ class Scratch:
         held = 0
         try:
             while piece := await reader.read(65_536):
-                self.pieces += 1
                 held += len(piece)
                 frames, held = divmod(held, len(FRAME))
                 self.done += frames
@@ -494,7 +491,7 @@ def _at_least(name: str, took_s: float, least_s: float, told: str) -> Probe:
     return Probe(
         name=name,
         passed=took_s >= least_s,
-        said=f"{told}: {took_s * 1000:.0f} ms, of {least_s * 1000:.0f} ms at the least",
+        said=f"{told}: took {took_s * 1000:.0f} ms, expected at least {least_s * 1000:.0f} ms",
     )
 
 
@@ -502,9 +499,9 @@ async def _see_slices(scratch: Scratch) -> Probe:
     sliced = slicer(_UP, _SLICE_BYTES, delay_us=_SLICE_US)
     count = _BIG_BYTES // 20
     took_s = await _exchange_s(scratch, _with(sliced), count)
-    # Pieces may have come together again before they were looked at; the pauses stay.
+    # Slices may be joined again on their way, so only the pauses between them can be seen.
     least_s = (count // _SLICE_BYTES - 1) * _SLICE_US / 1_000_000
-    told = f"{count} bytes in slices of {_SLICE_BYTES}, which came in {scratch.pieces} pieces"
+    told = f"{count} bytes in slices of {_SLICE_BYTES}"
     return _at_least("slices", took_s, least_s, told)
 
 

@@ -41,7 +41,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
     if not trial.final:
-        yield "what the nodes held in the end was not dumped"
+        yield "no node reported what it held in the end"
     else:
         yield from (end.missing for end in endings if end.missing)
     if reads := _reads_meanwhile(trial):
@@ -55,7 +55,7 @@ def _unknown(trial: Trial, endings: Iterable[Ending]) -> Iterator[str]:
 def _too_late(trial: Trial) -> Iterator[Breach]:
     after_s, most_s = trial.head.converged_after_s, trial.head.convergence_s_max
     if after_s is None:
-        yield Breach(f"replicas were not seen equal within {most_s:g} s")
+        yield Breach(f"the lab never found all replicas equal; the limit is {most_s:g} s")
     elif after_s > most_s:
         yield Breach(f"convergence took {after_s:.1f} s; the limit is {most_s:g} s")
 

@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(writes, 'write')} refused, and no read or replica showed any",
+        kept=f"{counted(writes, 'write')} refused; no read or replica showed a refused write",
         breaches=[*_acked(trial), *_shown(trial, failed), *_held(trial, failed)],
     )
 

@@ -42,9 +42,9 @@ class _Written:
             return f"a value of the key {value.key}"
         since_s = self.put_s.get((place, text))
         if since_s is None:
-            return f"write {value.number} of {value.client}, which nobody is known to have made"
+            return f"a value of client {value.client} whose write was refused, or never sent"
         if since_s > seen_s:
-            return f"write {value.number} of {value.client}, which was only made afterwards"
+            return f"a value that client {value.client} wrote only later"
         return ""
 
 
@@ -80,10 +80,9 @@ def _breach(operation: Operation, fault: str, writer: tuple[int, ...] = ()) -> B
 
 
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
-    """The write of a damaged value whose name is intact; `text_of` puts that at the end."""
+    """The write of a value, also of a damaged one whose name is intact, at the end of `text`."""
     name = text.rpartition(": ")[2]
-    writes = () if name == text else trial.operations
-    return tuple(one.index for one in writes if one.written == name and one.place == place)[:1]
+    return tuple(o.index for o in trial.operations if o.written == name and o.place == place)[:1]
 
 
 def _held(trial: Trial, written: _Written) -> Iterator[Breach]:

@@ -21,12 +21,13 @@ def check(trial: Trial) -> RuleOutcome:
     settled = [one for one in trial.last_reads if endings[one.place].is_settled]
     judged = [one for one in settled if one.outcome is Outcome.OK]
     answered = {(one.place, one.node) for one in judged}
+    keys = {one.place for one in judged}
     silent = [one for one in settled if (one.place, one.node) not in answered]
     return ruled(
         RULE,
         trial,
         is_safety=True,
-        kept=f"{counted(len(judged), 'read')} of {counted(len(endings), 'key')} through"
+        kept=f"{counted(len(judged), 'read')} of {counted(len(keys), 'key')} through"
         f" {counted(len({one.node for one in judged}), 'node')} showed what the replicas hold",
         breaches=[
             Breach(

@@ -22,12 +22,13 @@ def check(trial: Trial) -> RuleOutcome:
     lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
     judged = [one for one in trial.lists if all(one.returned_s < at_s for at_s in lost_s)]
     objects = histories(trial, Conflicts.SIBLINGS)
+    longest = max((len(one.keys) for one in judged), default=0)
     return ruled(
         RULE,
         trial,
         is_safety=True,
-        kept=f"no wrong key in {counted(len(judged), 'list')}",
-        broken=f"wrong in {counted(len(judged), 'list')}",
+        kept=f"no wrong key in {counted(len(judged), 'list')} of up to {counted(longest, 'key')}",
+        broken=f"wrong or missing keys in {counted(len(judged), 'list')}",
         breaches=[breach for one in judged for breach in _breaches(one, objects)],
     )
 

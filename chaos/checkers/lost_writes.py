@@ -15,6 +15,11 @@ from chaos.model.recording import Action, Operation, Trial
 
 RULE: Final = "no acknowledged write is lost"
 
+_HOW_LOST: Final = {
+    Action.PUT: "was not replaced, and no primary has it",
+    Action.DELETE: "left no tombstone, and the value that it deleted is still stored",
+}
+
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare what is left of each key with siblings to its acknowledged writes.
@@ -37,7 +42,7 @@ def check(trial: Trial) -> RuleOutcome:
         kept=kept,
         broken=f"of {counted(acked, 'acknowledged write')} lost",
         breaches=[
-            Breach(f"{told(write)} was not replaced, and no primary has it", (write.index,))
+            Breach(f"{told(write)} {_HOW_LOST[write.action]}", (write.index,))
             for one in judged
             for write in _lost(one)
         ],

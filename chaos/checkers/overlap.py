@@ -38,6 +38,7 @@ def check(trial: Trial) -> RuleOutcome:
     seen = [one for one in read_checks(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}
     reads = f"{counted(len(seen), 'read')} with {listed(sorted({one.mode for one in own}))}"
+    reads += f" (only those before a disk was lost at {until_s:.1f} s)" if lost_s else ""
     return ruled(
         RULE,
         trial,

@@ -36,7 +36,7 @@ def table(trials: Sequence[Trial]) -> Table | None:
 def _rows(trial: Trial) -> Iterator[tuple[str, ...]]:
     modes = trial.head.modes
     kept = sessions(trial.operations, modes)
-    for mode, found in by_mode(read_checks(trial.operations, modes, alike=True)).items():
+    for mode, found in by_mode(read_checks(trial.operations, modes)).items():
         broken = (f"{kept.percent(mode, guarantee):.1f}" for guarantee in Guarantee)
         yield trial.name, mode, str(found.reads), f"{found.percent:.1f}", *_depths(found), *broken
 

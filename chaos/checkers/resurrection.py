@@ -25,8 +25,8 @@ def check(trial: Trial) -> RuleOutcome:
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
     gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
     kept = (
-        f"of {counted(sum(map(len, gone.values())), 'write')} known to be replaced or deleted, to"
-        f" {counted(len(judged), 'key')}, none is stored in the end"
+        f"in {counted(len(judged), 'key')}, {counted(sum(map(len, gone.values())), 'write')} had"
+        " been replaced or deleted, and none of these is stored in the end"
     )
     if left_out := len(objects) - len(judged):
         kept += f"; left out: {counted(left_out, 'key')} whose replicas differ"

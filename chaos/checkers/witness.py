@@ -141,12 +141,8 @@ def check(trial: Trial) -> RuleOutcome:
             unfelt.append(f"no sign of {fault.said!r} ({when}) in any figure or request")
     unfelt += _silent_links(trial)
     shown = "; ".join([*dict.fromkeys(felt)][:_SIGNS_TOLD])
-    kept = (
-        f"{counted(len(felt), 'fault')}, each with a sign. {shown}"
-        if felt
-        else "nothing was broken"
-    )
-    return ruled(FELT, trial, kept=kept, unknown=unfelt)
+    kept = f"{len(felt)} of {counted(len(felt), 'fault')} had a visible effect, such as {shown}"
+    return ruled(FELT, trial, kept=kept if felt else "nothing was broken", unknown=unfelt)
 
 
 def probes_passed(trial: Trial) -> RuleOutcome:
@@ -235,8 +231,8 @@ def _slower(window: _Window) -> str:
             usual_s, now_s = (quantiles(each, n=10)[percent // 10 - 1] for each in (calm, asked))
             if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
                 return (
-                    f"{percent} % of requests{' of ' if end else ''}{end} took up to"
-                    f" {1000 * now_s:.1f} ms instead of {1000 * usual_s:.1f} ms"
+                    f"the p{percent} latency{' at ' if end else ''}{end} rose from"
+                    f" {1000 * usual_s:.1f} to {1000 * now_s:.1f} ms"
                 )
     return ""
 
@@ -291,7 +287,9 @@ def _started_anew(window: _Window) -> str:
 
 
 def _refused(window: _Window) -> str:
-    return _rose(window.scene, window.span, ["commits_failed_total"], "writes were not stored")
+    return _rose(
+        window.scene, window.span, ["commits_failed_total"], "commits failed, on all nodes"
+    )
 
 
 def _new_disk_known(window: _Window) -> str:

@@ -28,7 +28,7 @@ class Baseline(Experiment):
         "A healthy cluster answers everything, and the proxies between its nodes cost little: what"
         " the other experiments show comes from their faults, not from the lab."
     )
-    faults = "None. The same load once through the mesh of proxies, once past it."
+    faults = "None. The same load once through the lab's proxies, once without them."
     must_hold = "Every request is answered, and every rule holds."
     predicted = (
         "100 % are answered. The proxies add two hops to each message; what that costs depends on"
@@ -54,8 +54,8 @@ class Baseline(Experiment):
                 direct=name == DIRECT,
             )
             for name, title, more in (
-                (MESH, "through the mesh", ()),
-                (DIRECT, "past the mesh, with some thousand writes before", bulk),
+                (MESH, "through the proxies", ()),
+                (DIRECT, "without the proxies, after some thousand writes", bulk),
             )
         )
 
@@ -71,20 +71,20 @@ class Baseline(Experiment):
             return f"{quantile_ms(own, share) or 0:.1f}"
 
         table = Table.of(
-            "What the mesh of proxies costs",
+            "What the proxies cost",
             "Milliseconds from when a request was due until its answer. Both trials ran on this"
             " machine, one after the other.",
             (
-                {"": f"{kind}, p{100 * share:.0f}", "through the mesh": took(MESH, action, share)}
-                | {"past it": took(DIRECT, action, share)}
+                {"": f"{kind}, p{100 * share:.0f}", "with proxies": took(MESH, action, share)}
+                | {"without": took(DIRECT, action, share)}
                 for kind, action in (("read", Action.GET), ("write", Action.PUT))
                 for share in (0.5, 0.99)
             ),
         )
         return Findings(
-            observed=f"{min(one.measured or 0 for one in answered):.1f} % of requests were"
-            f" answered; the median write took {took(MESH, Action.PUT, 0.5)} ms through the mesh"
-            f" and {took(DIRECT, Action.PUT, 0.5)} ms past it.",
+            observed=f"In each trial, {min(one.measured or 0 for one in answered):.1f} % or more"
+            f" of requests were answered. The median write took {took(MESH, Action.PUT, 0.5)} ms"
+            f" through the proxies and {took(DIRECT, Action.PUT, 0.5)} ms without them.",
             figures=answered,
             tables=(table,),
         )

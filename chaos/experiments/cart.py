@@ -62,7 +62,7 @@ def what_became_of_items(trial: Trial) -> Findings:
     return Findings(
         observed=f"Sloppy with siblings: of {sloppy.added} items put in, {len(sloppy.lost)} were"
         f" lost, and of {sloppy.removed} taken out, {sloppy.back} came back. Last write wins lost"
-        f" {len(last.lost)} of {last.added}, and {last.back} of {last.removed} came back.",
+        f" {len(last.lost)} of {last.added}; {last.back} of {last.removed} taken out came back.",
         rules=(_kept(trial, kept), _explained(trial, kept)),
         figures=tuple(figure for each in found.items() for figure in _figures(*each)),
         availability=availability([trial]),
@@ -141,7 +141,7 @@ def _explained(trial: Trial, found: Sequence[Carts]) -> RuleOutcome:
         trial,
         kept=f"of {counted(removed, 'item')} taken out {len(back)} came back, each from a cart"
         " that was written without knowing of the removal",
-        broken="came back from no concurrent cart",
+        broken="came back although no concurrent cart had them",
         breaches=[
             Breach(f"item {one.item}, taken out by {told(one.removal)}", (one.removal.index,))
             for one in back

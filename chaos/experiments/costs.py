@@ -111,7 +111,8 @@ def tables(found: Sequence[Cost]) -> tuple[Table, ...]:
             found,
             "Stale reads, %",
             "Of the successful reads in the same time: those that missed a write which had been"
-            " acknowledged before the read began. A refused read is not stale.",
+            " acknowledged before the read began. A refused read is not stale. So that modes"
+            " compare, a read that lacks a concurrent sibling does not count here.",
             lambda cost: f"{cost.stale:.1f}" if cost.reads else "no read",
         ),
         _table(

@@ -38,16 +38,16 @@ SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
 def none_comes_back(trial: Trial) -> Findings:
     """What reads of deleted keys showed, and when the tombstones were collected."""
     reads, after_s = tombstones.reads_after_deletion(trial), tombstones.forgotten_after_s(trial)
-    took = "Tombstones were left" if after_s is None else "No tombstone was left"
+    took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
     collected, expected = rise(trial, COLLECTED), len(tombstones.without_value(trial))
     return Findings(
         observed=f"{counted(len(tombstones.deleted_places(trial)), 'key')} were deleted while a"
         f" node was dead or cut off. {len(tombstones.shown_again(trial))} of"
-        f" {counted(len(reads), 'later read')} showed a deleted value where that is forbidden."
-        f" {took} {after_s or FORGOTTEN_S_MAX:.1f} s after the split was healed.",
+        f" {counted(len(reads), 'later read')} showed a value that had to be gone. {took}"
+        f" {FORGOTTEN_S_MAX if after_s is None else after_s:.1f} s after the split was healed.",
         rules=tombstones.rules(trial),
         figures=(
-            Figure(f"until no tombstone was left; {SETTLING_S:.1f} s are waits", after_s, "s"),
+            Figure("from the healing until the last tombstone was gone", after_s, "s"),
             Figure("tombstones collected", collected, predicted=expected),
             Figure(BURIED, trial.head.figures.get(BURIED)),
         ),

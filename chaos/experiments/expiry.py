@@ -28,8 +28,8 @@ def on_time(trial: Trial) -> Findings:
     wrong = [op for op in early if not op.shown] + [op for op in late if op.shown]
     at_wrong = sum(op.node == WRONG for op in early + late)
     said = (
-        f"{counted(len(early), 'read')} came before an expiry and {len(late)} after one,"
-        f" {at_wrong} of them through {WRONG}"
+        f"{counted(len(early), 'read')} came before a value expired and {len(late)} afterwards;"
+        f" {at_wrong} went through {WRONG}"
     )
     rule = ruled(
         ON_TIME,
@@ -38,7 +38,7 @@ def on_time(trial: Trial) -> Findings:
         breaches=[Breach(f"{told(op)}, {op.note}, got {op.status}", (op.index,)) for op in wrong],
         unknown=[] if early and late and at_wrong else [f"too few reads: {said}"],
     )
-    return Findings(observed=f"{said}; {len(wrong)} were wrong.", rules=(rule,))
+    return Findings(observed=f"{said}; {len(wrong)} got a wrong answer.", rules=(rule,))
 
 
 class Expiry(Experiment):

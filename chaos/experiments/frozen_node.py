@@ -51,8 +51,8 @@ def in_the_first_second(trial: Trial) -> Findings:
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
     reads, writes = (_waiting(trial, pause, first, action) for action in ACTIONS)
     return Findings(
-        observed=f"In the first second the other nodes answered {reads.measured or 0:.0f} % of"
-        f" reads and {writes.measured or 0:.0f} % of writes.",
+        observed=f"In the first second of the pause the others answered {reads.measured or 0:.0f} %"
+        f" of reads and {writes.measured or 0:.0f} % of writes.",
         figures=(reads, writes),
         tables=(_by_second(trial, pause),),
     )
@@ -190,7 +190,7 @@ class FrozenNode(Experiment):
         return (
             TrialPlan(
                 name="stopped",
-                title="a node stands still",
+                title="a node is paused",
                 sides=sides,
                 load=(
                     *in_each(MODES, Registers, 40, keys=60),

@@ -58,7 +58,7 @@ def clients_are_served(trial: Trial) -> Findings:
     before_ms, after_ms = quantile_ms(calm, 0.99), quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
     answered = percent_ok(storm) or 0.0
-    said = f"{answered:.2f} % of {counted(len(storm), 'request')} after the split were answered"
+    said = f"{answered:.2f} % of {counted(len(storm), 'request')} after the healing were answered"
     rule = ruled(
         SERVED,
         trial,
@@ -67,12 +67,13 @@ def clients_are_served(trial: Trial) -> Findings:
         unknown=[] if storm else ["no request was sent after the split"],
     )
     return Findings(
-        observed=f"{said}, 99 % within {after_ms or 0:.0f} ms; before it, {before_ms or 0:.0f} ms.",
+        observed=f"{said}. Their p99 was {after_ms or 0:.0f} ms, and {before_ms or 0:.0f} ms before"
+        " the split.",
         rules=(rule,),
         figures=(
             Figure("p99 before the split", before_ms, "ms"),
             Figure(f"p99 in the {STORM_S:g} s after the split", after_ms, "ms"),
-            Figure(f"p99 after, times before (promised is {TIMES_PROMISED:g} at most)", times),
+            Figure(f"ratio of the two (at most {TIMES_PROMISED:g} on an idle machine)", times),
         ),
         availability=availability([trial]),
     )

@@ -56,8 +56,9 @@ def hints_suffice(trial: Trial) -> Findings:
     rows = availability([trial], without([dead]))
     took = "did not converge" if after_s is None else f"converged {after_s:.1f} s after its restart"
     return Findings(
-        observed=f"{availability_in_words(rows)} {hinted:.0f} hints were held for {dead}, and"
-        f" {hints['delivered']} were delivered. {survived}. The replicas {took}.",
+        observed=f"{availability_in_words(rows)} {hinted:.0f} hints were held for {dead} when"
+        f" the load ended; {hints['delivered']} were delivered in the whole trial. {survived}. The"
+        f" replicas {took}.",
         rules=(
             asked_everywhere(trial, rows),
             stated(ALONE, trial, helped, unknown=helped if exchanged + repaired else ""),
@@ -65,10 +66,12 @@ def hints_suffice(trial: Trial) -> Findings:
             stated(SURVIVE, trial, survived, holds=delivered == kept, unknown=none_kept),
         ),
         figures=(
-            Figure("hints held before delivery", hinted, "", expected, max(2.0, 0.02 * expected)),
-            Figure("hints stored, later ones of a key included", hints["stored"]),
-            Figure("hints delivered", hints["delivered"]),
-            Figure("hints merged into a later one", hints["superseded"]),
+            Figure(
+                "hints held when the load ended", hinted, "", expected, max(2.0, 0.02 * expected)
+            ),
+            Figure("hints stored in the whole trial", hints["stored"]),
+            Figure("of these, delivered", hints["delivered"]),
+            Figure("of these, merged into a later hint for the same key", hints["superseded"]),
             Figure(f"hints that {holder} held when it died", kept),
             Figure("until replicas converged, once all nodes were back", after_s, "s"),
         ),
@@ -90,9 +93,9 @@ class HintedHandoff(Experiment):
         " alone bring it up to date, even if their holder crashed in between."
     )
     faults = (
-        "A node hangs under load, and is killed while clients go on. When they have stopped, the"
-        " node that keeps the most hints is killed too; the first comes back, and then the second."
-        " Anti-entropy and read repair are switched off throughout."
+        "A node is paused under load and then killed, and clients go on. When they have stopped,"
+        " the node with the most hints is killed too. The first comes back, and then the second."
+        " Anti-entropy and read repair are off."
     )
     must_hold = (
         "Nothing is lost. Hints survive the crash of their holder, and all are delivered. Without a"

@@ -69,8 +69,9 @@ def all_come_back(trial: Trial) -> Findings:
     )
     return Findings(
         observed=f"{len(kills)} kills under load, and {counted(acked, 'acknowledged write')}. A"
-        f" node served again {median(back_s):.1f} s after its start, {max(back_s):.1f} s at most."
-        f" With one node dead, the others answered {served or 0:.1f} % of their requests.",
+        f" restart took {median(back_s):.1f} s (median), and {max(back_s):.1f} s at most."
+        f" With one node dead, the others answered {served or 0:.1f} % of their requests. The"
+        " chart of answered requests is of the time when two were dead.",
         rules=(rule,),
         figures=(
             Figure("acknowledged writes", acked),

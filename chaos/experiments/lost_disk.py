@@ -65,13 +65,13 @@ def little_is_sent(trial: Trial) -> Findings:
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = rise(trial, (*READ_REPAIRS, *HINTS_DELIVERED))
     others = f"{helped:.0f} keys came as hints or by read repair"
-    keys = f"{moved:.0f} keys were copied for {differing} that differed"
+    keys = f"{differing} keys differed, and {moved:.0f} copies were made"
     sent = f"{sent_kb:.0f} kB were sent; the limit is {most_kb:.0f} kB"
     doubt, after_s = _doubt(trial, differing, moved), trial.head.converged_after_s
-    took = "did not converge" if after_s is None else f"converged in {after_s:.1f} s"
+    took = "still differed" if after_s is None else f"were equal after {after_s:.1f} s"
     return Findings(
-        observed=f"{trial.head.title.capitalize()}: {keys}, of {len(held)} on the node."
-        f" {sent_kb:.0f} kB were sent, and replicas {took}.",
+        observed=f"{node} is a primary of {len(held)} keys, and {trial.head.title}: {keys}."
+        f" {sent_kb:.0f} kB were sent, and the hash trees {took}.",
         rules=(
             stated(ALONE, trial, others, unknown=others if helped else ""),
             stated(PROPORTIONAL, trial, keys, holds=moved <= MOVED_MAX * differing, unknown=doubt),
@@ -80,7 +80,7 @@ def little_is_sent(trial: Trial) -> Findings:
         figures=(
             Figure("keys copied", moved, "", differing, differing * (MOVED_MAX - 1)),
             Figure("sent above the idle rate", sent_kb, "kB", differing * VALUE_BYTES / 1000),
-            Figure("until replicas converged", after_s, "s"),
+            Figure("until the hash trees were equal", after_s, "s"),
         ),
         tables=(_course(trial, node, back_s),),
     )
@@ -138,7 +138,7 @@ class LostDisk(Experiment):
         " differs, and where few differ, little is sent."
     )
     predicted = (
-        "With an empty disk the node lacks about three of five keys; else only those that it"
+        "With an empty disk the node lacks about 60 % of all keys, otherwise only those that it"
         " missed. Each is copied one to three times, because several nodes may send it."
     )
     expect = (little_is_sent,)
@@ -157,10 +157,7 @@ class LostDisk(Experiment):
                 node={"hinted_handoff": False, "hint_age_s_max": 1.0, "read_repair": False},
                 parameters={"node": node},
             )
-            for name, title in (
-                (WIPED, "its disk is empty"),
-                (BEHIND, f"it missed {FEW} writes"),
-            )
+            for name, title in ((WIPED, "its disk is empty"), (BEHIND, f"it missed {FEW} writes"))
         )
 
     async def perform(self, stage: Stage) -> None:

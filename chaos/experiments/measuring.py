@@ -177,18 +177,13 @@ def availability_in_words(rows: Sequence[Availability]) -> str:
             for place in places
         ]
     said[0] = f"Once the nodes had detected the fault: {said[0][0].lower()}{said[0][1:]}"
-    before = [row for row in rows if row.measured_before is not None]
-    if before:
-        asked = sum(row.requests for row in before)
-        share = sum(row.requests * (row.measured_before or 0.0) for row in before) / asked
-        said.append(f"Until then, {share:.0f} % of all requests were answered.")
     apart = [abs(row.measured - row.predicted) for row in rows if row.predicted is not None]
     if apart:
         most = max(apart)
         said.append(
-            "That is exactly as predicted."
+            "These shares are exactly as predicted."
             if round(most, 1) == 0
-            else f"The predictions are off by at most {most:.1f} points."
+            else f"The predictions are off by at most {most:.1f} percentage points."
         )
     return " ".join(said)
 
@@ -205,6 +200,6 @@ def _answered(rows: Sequence[Availability], where: str) -> str:
         for mode, row in worst.items()
         if row.measured < _ALL
     ]
-    said = [f"all requests with {listed(whole)}"] if whole else []
-    said += [f"only {listed(partly)}"] if partly else []
-    return f"{where or 'In all'}, {', but '.join(said)} were answered."
+    said = [f"all requests were answered with {listed(whole)}"] if whole else []
+    said += [f"the lowest share answered was {listed(partly)}"] if partly else []
+    return f"{where or 'Over all sides'}, {'; '.join(said)}."

@@ -6,11 +6,12 @@ from typing import Final
 
 from chaos.checkers.staleness import read_checks, within
 from chaos.checkers.support.messages import Breach, counted, ruled, told
+from chaos.checkers.support.spans import extent
 from chaos.experiments.measuring import percent_ok, quantile_ms
 from chaos.model.arrivals import OVERFULL
 from chaos.model.findings import Figure, Findings, RuleOutcome, Table
 from chaos.model.recording import Operation, Trial
-from chaos.model.windows import Window, broken
+from chaos.model.windows import Window
 
 ENDED: Final = "the move ends, and every node that serves holds keys"
 ANSWERED: Final = "every request is answered"
@@ -18,11 +19,10 @@ ANSWERED: Final = "every request is answered"
 
 def phases(trial: Trial) -> dict[str, Window]:
     """The parts of a trial, by whether faults lasted and whether partitions moved."""
-    head, fault = trial.head, broken(trial)
-    if fault is None:
+    head = trial.head
+    if not head.faults:
         return {}
-    # A phase begins when the lab begins to make its fault.
-    spans = {"fault": fault._replace(from_s=min(one.began.from_s for one in head.faults))}
+    spans = {"fault": _faulty(trial)}
     if (ordered_s := head.mark_s("ordered")) is not None:
         spans["moving"] = Window(ordered_s, head.mark_s("moved") or head.duration_s)
     edges_s = {head.mark_s("warm") or 0.0, head.duration_s}.union(*spans.values())
@@ -34,14 +34,20 @@ def phases(trial: Trial) -> dict[str, Window]:
     return parts
 
 
+def _faulty(trial: Trial) -> Window:
+    """From when the lab began to make the first fault until it had undone the last."""
+    spans = [extent(fault, trial.head.duration_s) for fault in trial.head.faults]
+    return Window(min(span.from_s for span in spans), max(span.until_s for span in spans))
+
+
 def by_phase(trials: Sequence[Trial]) -> Findings:
     """How requests went before, during and after the faults."""
     return Findings(
         observed=" ".join(
-            f"From the first fault to the end of the last ({trial.head.title}):"
-            f" {_by_mode(trial, window)}."
+            f"From the start of the first fault to the end of the last ({trial.head.title},"
+            f" {window.said}): {_by_mode(trial, window)}. The tables also show later requests."
             for trial in trials
-            if (window := broken(trial))
+            if trial.head.faults and (window := _faulty(trial))
         ),
         tables=tuple(map(_table, trials)),
     )
@@ -53,7 +59,7 @@ def what_clients_saw(trials: Sequence[Trial]) -> Findings:
         observed=" ".join(map(_in_words, trials)),
         rules=tuple(map(_ended, trials)),
         figures=tuple(
-            Figure(label="until all had moved", measured=_took_s(one), unit="s", trial=one.name)
+            Figure(label="duration of the move", measured=_took_s(one), unit="s", trial=one.name)
             for one in trials
         ),
         tables=tuple(map(_table, trials)),
@@ -113,7 +119,7 @@ def _answered(trial: Trial) -> RuleOutcome:
 def _by_mode(trial: Trial, window: Window) -> str:
     return "; ".join(
         f"with {mode.name}, {sum(op.is_answered for op in asked)} of {len(asked)} requests were"
-        f" answered, with {counted(_stale(trial, window, mode.name), 'stale read')}"
+        f" answered ({counted(_stale(trial, window, mode.name), 'stale read')})"
         for mode in trial.head.modes
         if (asked := _sent(op for op in window.of(trial) if op.mode == mode.name))
     )
@@ -123,31 +129,28 @@ def _in_words(trial: Trial) -> str:
     ordered_s, took_s = trial.head.mark_s("ordered") or trial.head.duration_s, _took_s(trial)
     modes = _by_mode(trial, Window(ordered_s, trial.head.duration_s))
     ending = "did not end" if took_s is None else f"took {took_s:.1f} s"
-    return f"The move {ending} ({trial.head.title}). From its start on: {modes}."
+    return (
+        f"The move {ending} ({trial.head.title}). From its start to the end of the trial: {modes}."
+    )
 
 
 def _table(trial: Trial) -> Table:
-    rows = [
-        (
-            phase,
-            mode.name,
-            side,
-            str(len(asked)),
-            f"{percent_ok(asked):.1f}",
-            str(_stale(trial, window, mode.name, side)),
-            "" if (p99_ms := quantile_ms(asked, 0.99)) is None else f"{p99_ms:.0f}",
-        )
+    rows = (
+        {"phase": phase, "time": window.said, "mode": mode.name, "side": side}
+        | {"requests": len(asked), "answered, %": f"{percent_ok(asked):.1f}"}
+        | {"stale reads": _stale(trial, window, mode.name, side)}
+        | {"p99, ms": "" if (p99_ms := quantile_ms(asked, 0.99)) is None else f"{p99_ms:.0f}"}
         for phase, window in phases(trial).items()
         for mode in trial.head.modes
         for side in trial.head.sides or ["all"]
         if (
             asked := _sent(op for op in window.of(trial) if (op.mode, op.side) == (mode.name, side))
         )
-    ]
-    return Table(
-        title=f"What clients saw ({trial.name})",
-        said="Requests by the phase in which they were sent. A read is stale if it missed a write"
-        " that was acknowledged before, on whatever side.",
-        columns=("phase", "mode", "side", "requests", "answered, %", "stale reads", "p99, ms"),
-        rows=tuple(rows),
+    )
+    return Table.of(
+        f"What clients saw ({trial.name})",
+        "Requests by the phase in which they were sent. With several faults, the phase “fault”"
+        " includes the time between them. A read is stale if it missed a write that had been"
+        " acknowledged on any side.",
+        rows,
     )

@@ -125,7 +125,7 @@ def done_once(trial: Trial) -> RuleOutcome:
             for text, count in Counter(v.text for v in state.values if not v.deleted).items()
             if count > 1
         ],
-        unknown=[] if trial.final else ["what the nodes held in the end was not dumped"],
+        unknown=[] if trial.final else ["no node reported what it held in the end"],
     )
 
 

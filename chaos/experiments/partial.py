@@ -9,9 +9,7 @@ from chaos.checkers.support.counters import HINTS_DELIVERED, MENDED, rise
 from chaos.checkers.support.messages import Breach, counted, ruled
 from chaos.checkers.support.objects import placements
 from chaos.experiments.experiment import Experiment, each_trial
-from chaos.experiments.measuring import (
-    as_the_ring_says,
-)
+from chaos.experiments.measuring import as_the_ring_says
 from chaos.experiments.partitions import known, stale_figures, stale_table
 from chaos.host.waiting import until
 from chaos.model.findings import Figure, Findings, RuleOutcome
@@ -28,11 +26,7 @@ ONE, OTHER = "n1", "n2"
 PAIR = frozenset((ONE, OTHER))
 SIDES = {ONE: (ONE,), OTHER: (OTHER,), "both": NODES[2:]}
 
-MODES = (
-    Mode(r=2, w=2, sloppy=False),
-    Mode(r=2, w=2, sloppy=True),
-    Mode(r=1, w=1, sloppy=True),
-)
+MODES = (Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True), Mode(r=1, w=1, sloppy=True))
 
 CUT_S = 6.0
 RELAYED_S_MAX: Final = 20.0
@@ -76,7 +70,7 @@ def relayed(trial: Trial) -> RuleOutcome:
     return ruled(
         RELAYED,
         trial,
-        kept=f"both got {counted(count, 'write')} that one of them took and could not send on",
+        kept=f"{counted(count, 'write')} reached both {ONE} and {OTHER} despite the cut",
         breaches=[
             Breach(f"replicas in mode {mode.name} differed for {RELAYED_S_MAX:g} s")
             for mode in trial.head.modes

@@ -58,10 +58,10 @@ def stale_table(trials: Sequence[Trial]) -> Table:
     columns = [(trial.name, side) for trial in trials for side in trial.head.sides]
     modes = dict.fromkeys(mode.name for trial in trials for mode in trial.head.modes)
     return Table(
-        title="Stale reads during the split",
-        said="Of the reads that were answered once the split was detected. A read is stale if it"
-        " misses a write that was acknowledged before, on any side.",
-        columns=("mode", *(f"{side} ({trial})" for trial, side in columns)),
+        title="Stale reads during the split, once it was detected",
+        said="The share of the answered reads of each side. A read is stale if it misses a write"
+        " that had been acknowledged on any side.",
+        columns=("mode", *(f"side {side} ({trial})" for trial, side in columns)),
         rows=tuple(
             (mode, *(shares.get((trial, mode, side), "no read") for trial, side in columns))
             for mode in modes
@@ -73,14 +73,21 @@ def stale_by_side(trials: Sequence[Trial]) -> Findings:
     """How stale reads were on each side."""
     stale = by_mode(read for trial in trials for read in _seen(trial))
     shares = [f"{of.percent:.0f} % with {mode}" for mode, of in stale.items() if of.stale]
-    observed = f"Stale reads during the split: {listed(shares) or 'none'}."
+    observed = (
+        f"Stale reads from the detection of the split to its end: {listed(shares) or 'none'}."
+    )
     return Findings(observed=observed, tables=(stale_table(trials),))
 
 
 def stale_figures(trial: Trial) -> tuple[Figure, ...]:
     """The percentage of stale reads in each mode, for all sides together."""
     return tuple(
-        Figure(label=f"stale reads, {mode}", measured=of.percent, unit="%", trial=trial.name)
+        Figure(
+            label=f"stale reads in the split, {mode}",
+            measured=of.percent,
+            unit="%",
+            trial=trial.name,
+        )
         for mode, of in by_mode(_seen(trial)).items()
     )
 

@@ -290,10 +290,10 @@ def _of_links(trial: Trial, delays: Delays) -> Table:
 
     return Table(
         title="How long requests took",
-        said="Milliseconds until a read has come from the node of the row to that of the column, as"
-        " receipts of traced requests tell; median. The way back took"
+        said="Median milliseconds for a read to get from the row's node to the column's, as the"
+        " receipts of traced requests show. A reply took"
         f" {1000 * delays.back_s:.1f} ms. The prediction is computed from these, and not from what"
-        " the links were told.",
+        " was configured for the links.",
         columns=("", *nodes),
         rows=tuple((a, *(cell(a, b) for b in nodes)) for a in nodes),
     )

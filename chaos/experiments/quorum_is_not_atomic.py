@@ -85,7 +85,8 @@ def no_register(trial: Trial) -> Findings:
     unknown = sum(isinstance(result, Unknown) for result in results)
     decided = f"the search ended for {len(results) - unknown} of {counted(len(results), 'key')}"
     return Findings(
-        observed=" ".join(
+        observed="These figures count only the keys that were raced for during the delay. "
+        + " ".join(
             f"With R={mode.r}, W={mode.w}, {len(of.stale)} of {counted(of.reads, 'read')} were"
             f" stale, and {len(of.broken)} of {counted(len(of.results), 'key')} not linearizable."
             for mode, of in tried.items()
@@ -190,7 +191,7 @@ def _table(tried: Iterable[Tried]) -> Table:
         "Which choice of R and W is linearizable",
         "A key is not linearizable if no order of its requests explains what each read showed."
         " Strict quorums with R + W > N rule out stale reads. But while a write is under way, one"
-        " reader may see it and a later one may not.",
+        " reader may see it and a later one may not. Only keys raced for during the delay count.",
         (
             {"mode": of.mode.name, "keys": len(of.results)}
             | {"not linearizable": f"{len(of.broken)} ({of.share or 0:.0f} %)"}

@@ -35,7 +35,7 @@ def mended(trial: Trial) -> Findings:
     return Findings(
         observed=f"{said}.",
         rules=(stated(MENDED, trial, said, holds=not after, unknown=unknown),),
-        figures=(Figure(BEHIND, before), Figure(LEFT, after)),
+        figures=(Figure("keys that differed", before), Figure("of these, after the reads", after)),
     )
 
 

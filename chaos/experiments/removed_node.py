@@ -70,7 +70,7 @@ class RemovedNode(Experiment):
         " removes it from the cluster. Then the first comes back with all that it knew."
     )
     must_hold = (
-        "No node takes the removed one for a member; nothing acknowledged is lost, siblings are"
+        "No node lists the removed one as a member; nothing acknowledged is lost, siblings are"
         " exact, and all keys are on three of the four nodes that are left."
     )
     predicted = "No figure is predicted; the rules decide."

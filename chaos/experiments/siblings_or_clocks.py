@@ -142,7 +142,7 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
     return ruled(
         LOST,
         trial,
-        kept=f"lost by {_shares(sloppy)}",
+        kept=f"lost with {_shares(sloppy)}",
         breaches=[
             Breach(f"{variant.name} lost none of {len(of.outcome.acknowledged)} additions")
             for variant, of in sloppy.items()
@@ -180,7 +180,8 @@ def _in_words(found: Found) -> str:
     most = max(of.siblings_max for of in kept)
     return (
         f"Of {added} additions acknowledged with siblings {lost} were lost, and no answer showed"
-        f" more than {counted(most, 'sibling')}. Lost by {_shares(_with(found, Conflicts.LWW))}."
+        f" more than {counted(most, 'sibling')}. Additions lost with"
+        f" {_shares(_with(found, Conflicts.LWW))}."
     )
 
 
@@ -274,7 +275,7 @@ def _story(
         f"{write.client} read the set{_number(read)}, added element {one.element} (#{write.index})"
         f" and was told at {write.returned_s:.3f} s that it is stored. {by.client} read the set"
         f"{_number(blind)} without that element and wrote #{by.index} in its place: {why}. In the"
-        f" end the clock chose the line of writes that goes on from #{by.index}.{end}"
+        f" end #{by.index}, or a write based on it, had the latest timestamp.{end}"
     )
 
 

@@ -207,7 +207,7 @@ class SlowReplica(Experiment):
         " see each other as up, and store hardly any hints."
     )
     predicted = (
-        "To the median of R=3 and W=3 a slow primary adds that of its delay: on a busy link more"
+        "A slow primary adds its median delay to requests with R=3 or W=3: on a busy link more"
         f" than {LATENCY_MS} ms, as bytes do not overtake each other. To others it adds nothing."
     )
     expect = (who_waits,)

@@ -58,11 +58,11 @@ class Soak(Experiment):
     name = "soak"
     title = "Whatever a seed says"
     hypothesis = (
-        "Whatever is broken, for however long and however much of it at once: what the store"
-        " promises holds, and once all is healed it is whole again by itself."
+        "The store keeps its promises under any combination of faults, and recovers by itself once"
+        " they have ended."
     )
     faults = (
-        "Drawn from the seed: cuts of all shapes and kinds, links that flap, delay, starve, tear"
+        "Drawn from the seed: cuts of all shapes and kinds, links that flap, lag, throttle, tear"
         " or reset; nodes that are killed, paused, join, leave or have a wrong clock; disks that"
         " are full, lost or old."
     )
@@ -71,7 +71,7 @@ class Soak(Experiment):
         " the end everything is answered again, and replicas converge without a read."
     )
     meets = (SIBLINGS, HINT, REPAIR, UNMET)
-    predicted = "No figures: these are chances that nobody planned. The rules are what is tested."
+    predicted = "Nothing: the faults are random, so only the rules are checked."
 
     def __init__(self, duration_s: float = ROUND_S) -> None:
         """`duration_s` is the time with faults, over all rounds."""
@@ -171,7 +171,7 @@ def recovered(trial: Trial) -> RuleOutcome:
         RECOVERED,
         trial,
         kept=f"{answered or 0:.1f} % of {counted(len(asked), 'request')} were answered in the last"
-        f" {WELL_S:g} s, of {WELL_PERCENT:g} % that must be",
+        f" {WELL_S:g} s of the load; at least {WELL_PERCENT:g} % must be",
         broken=f"of {counted(len(asked), 'request')} were not answered",
         breaches=[]
         if is_well
@@ -191,13 +191,13 @@ def _in_words(trials: Sequence[Trial]) -> str:
     healed = (
         "in one round replicas were not seen equal again"
         if None in slowest_s
-        else f"replicas were equal {max(filter(None, slowest_s), default=0.0):.1f} s after the last"
-        " request, or sooner"
+        else f"replicas were equal within {max(filter(None, slowest_s), default=0.0):.1f} s of the"
+        " last request"
     )
     return (
-        f"{counted(kinds.total(), 'fault')} ({listed}) in {counted(len(trials), 'round')}:"
-        f" {percent_ok(asked) or 0:.1f} % of {counted(len(asked), 'request')} were answered,"
-        f" {staleness.staleness(seen).percent:.1f} % of reads were stale; {healed}."
+        f"{counted(kinds.total(), 'fault')} ({listed}) in {counted(len(trials), 'round')}. In"
+        f" the whole run, {percent_ok(asked) or 0:.1f} % of {counted(len(asked), 'request')} were"
+        f" answered and {staleness.staleness(seen).percent:.1f} % of reads were stale; {healed}."
     )
 
 
@@ -232,7 +232,7 @@ def _schedule(trials: Sequence[Trial]) -> Table:
     )
     return Table(
         title="What was broken",
-        said="As the seed drew it, and as it came about, in seconds since the trial began.",
+        said="The faults as they happened, in seconds since the round began.",
         columns=("round", "from", "until", "kind", "what"),
         rows=tuple(rows),
     )
@@ -265,8 +265,8 @@ def _asked(trials: Sequence[Trial]) -> Table:
             answered = f"{percent_ok(own) or 0:.1f}"
             rows.append((trial.head.title, workload, mode, str(objects), str(asked), answered))
     return Table(
-        title="What was asked",
-        said="As the seed drew it. The values of `dated` show a wrong clock.",
-        columns=("round", "workload", "mode", "objects", "requests", "answered, %"),
+        title="What clients did",
+        said="The load that the seed drew, over the whole round.",
+        columns=("round", "workload", "mode", "keys", "requests", "answered, %"),
         rows=tuple(rows),
     )

@@ -121,7 +121,7 @@ def _all_there(trial: Trial) -> RuleOutcome:
 
 def _waits(trial: Trial) -> RuleOutcome:
     buried, missing = (trial.head.figures.get(name, 0) for name in (BURIED, MISSING))
-    said = f"{buried:.0f} of {buried + missing:.0f} tombstones were on two nodes at its restart"
+    said = f"while it was down, two nodes kept {buried:.0f} of {buried + missing:.0f} tombstones"
     unknown = "" if buried + missing else "tombstones were not counted"
     return stated(WAITS, trial, said, holds=not missing, unknown=unknown)
 

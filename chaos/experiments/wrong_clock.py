@@ -7,13 +7,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.missed import acknowledged, by_object
 from chaos.checkers.support.messages import Breach, counted, ruled, told
 from chaos.checkers.support.spans import core
-from chaos.experiments.additions import (
-    NOTHING_LOST,
-    called,
-    left,
-    nothing_lost,
-    sets_of,
-)
+from chaos.experiments.additions import NOTHING_LOST, called, left, nothing_lost, sets_of
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.experiments.half_split import HALVES, SIDES, SPLIT
 from chaos.experiments.measuring import suspicions
@@ -62,7 +56,7 @@ def which_write_stays(trial: Trial) -> Findings:
     groups = {
         f"connected, through {WRONG} (slow)": (_by(SLOW, seen), 100.0),
         f"across the split, through {WRONG} (slow)": (_by(SLOW, torn), 0.0),
-        f"across the split, through {RIGHT} beside it": (_by(NEAR, torn), 100.0),
+        f"across the split, through {RIGHT} (right clock)": (_by(NEAR, torn), 100.0),
         f"across the split, through {' '.join(SIDES['B'])}": (_by(FAR, torn), 100.0),
     }
     counts = {said: (sum(one.stays for one in own), len(own)) for said, (own, _) in groups.items()}
@@ -79,7 +73,8 @@ def which_write_stays(trial: Trial) -> Findings:
     stayed = "; ".join(f"{stays} of {keys} {said}" for said, (stays, keys) in counts.items())
     kept = nothing_lost(trial)
     return Findings(
-        observed=f"Later writes that stayed with last write wins: {stayed}. Siblings: {kept.said}.",
+        observed=f"How often the later write stayed, with last write wins: {stayed}. With siblings,"
+        f" {kept.said}.",
         rules=(kept, _ordered(trial, seen), _trusted(trial, cut)),
         figures=tuple(
             Figure(f"later writes that stay: {said}", percent(*counts[said]), "%", predicted, 0.0)
@@ -281,8 +276,8 @@ def _lanes(trial: Trial, torn: Sequence[Later]) -> Iterator[Lanes]:
         said=f"{before.client} wrote #{before.index} on side {before.side} and was told at"
         f" {before.returned_s:.3f} s that it is stored. {write.client} wrote #{write.index} through"
         f" {write.node} on side {write.side}, {write.invoked_s - before.returned_s:.1f} s later."
-        f" {write.node} had not seen the other, and its clock was {-OFF_S:g} s behind: when both"
-        f" met, #{before.index} bore the later time and stayed.",
+        f" {write.node} had not seen the other, and its clock was {-OFF_S:g} s behind: when the"
+        f" replicas met, #{before.index} had the later timestamp and stayed.",
         operations=tuple(op.index for op in own),
         highlight=(before.index, write.index),
     )

@@ -12,6 +12,10 @@ class Window(NamedTuple):
     from_s: float
     until_s: float
 
+    @property
+    def said(self) -> str:
+        return f"{self.from_s:.1f} to {self.until_s:.1f} s"
+
     def holds(self, at_s: float) -> bool:
         return self.from_s <= at_s < self.until_s
 

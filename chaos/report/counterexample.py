@@ -132,24 +132,27 @@ class _Case:
         facts = {"request": told(last), "answer": self._answer(last)} if last else {}
         before = [one for one in self.acked if one.returned_s < then.from_s]
         write = next(reversed([one for one in before if one in self.named] or before), None)
-        facts["acknowledged before"] = "nothing"
+        facts["earlier write"] = "no write of this key had been acknowledged yet"
         if write:
             earlier = _duration(then.from_s - write.returned_s)
-            facts["acknowledged before"] = f"{told(write)}, {earlier} earlier"
+            when = "this request" if last else "the breach" if found_s else "the trial ended"
+            facts["earlier write"] = f"{told(write)}, acknowledged {earlier} before {when}"
         if write and (write in self.named or last is None):
-            facts["the cluster at that write"] = self._cluster(_span(write))
+            facts["the cluster at the earlier write"] = self._cluster(_span(write))
         if last or found_s:
-            facts["the cluster then"] = self._cluster(then)
+            facts[f"the cluster at {'this request' if last else 'the breach'}"] = self._cluster(
+                then
+            )
         # What a write left behind shows only in the end.
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
         work = {name: rise(self.trial, names, from_s, until_s) for name, names in _WORK.items()}
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
-        facts["background work"] = done and f"of all keys, {from_s:.1f} to {until_s:.1f} s: {done}"
+        facts["background work"] = done and f"{done} (all keys, {from_s:.1f} to {until_s:.1f} s)"
         return facts
 
     def _answer(self, one: Operation) -> str:
-        status = f"{one.status or 'no status'} after {_duration(one.returned_s - one.invoked_s)}"
+        status = f"{one.status or 'no response'} after {_duration(one.returned_s - one.invoked_s)}"
         if one.outcome is not Outcome.OK:
             effect = "refused" if one.outcome is Outcome.FAIL else "outcome unknown"
             return f"{status}, {effect}: {one.error}"
@@ -191,10 +194,11 @@ class _Case:
         begun = [(fault.began.from_s, fault.said) for fault in head.faults]
         ended = [(f.ended.until_s, f.said) for f in head.faults if f.ended and f.ended != f.began]
         events = [Event(m.at_s, "fault", _MARKS[m.name]) for m in head.marks if m.name in _MARKS]
-        for moments, form in ((begun, "{}"), (ended, "end of “{}”")):
+        # A group begins with its first fault and ends with its last.
+        for moments, form in ((sorted(begun), "{}"), (sorted(ended)[::-1], "end of “{}”")):
             groups: list[tuple[float, list[str]]] = []
-            for at_s, said in sorted(moments):
-                if not groups or at_s - groups[-1][0] > _TOGETHER_S:
+            for at_s, said in moments:
+                if not groups or abs(at_s - groups[-1][0]) > _TOGETHER_S:
                     groups.append((at_s, []))
                 groups[-1][1].append(said)
             events += [Event(at_s, "fault", form.format("; ".join(all_))) for at_s, all_ in groups]
@@ -246,7 +250,7 @@ class _Case:
         if len(gaps_s) < len(writes):
             return []
         least, most = _duration(min(gaps_s)), _duration(max(gaps_s))
-        return [f"answered {least} to {most} before the next fault began"]
+        return [f"each answered between {least} and {most} before the next fault began"]
 
     def _events(self) -> Iterator[Event]:
         anchors = self.named or self.acked[-1:]

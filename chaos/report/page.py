@@ -16,10 +16,21 @@ from chaos.report.gallery import Gallery
 from chaos.report.grouping import rules_of
 from chaos.report.style import Chart
 from chaos.report.svg import svg_of
+from chaos.report.times import load_of
 from chaos.report.words import SIGNS, apart, banner, clean, number
 
 _OPEN_TRIALS_MAX = 3
 _PROBLEMS_MAX = 20
+_LABELS = {
+    "arrivals": "steps of the load",
+    "arrivals never sent": "steps dropped because the lab was overloaded",
+    "arrivals whose turn never came": "steps never begun: their client was still busy",
+    "hints left while their holder was not the one that was dead": "hints left on living nodes",
+    "times that a node had known of the removal, and did no more": "times a removal was forgotten",
+    "keys that replicas held unlike before they were read": "keys that differed before the reads",
+    "keys that they hold unlike afterwards": "keys that differed after the reads",
+}
+"""Labels for figures of a trial. Their names stay, so that older recordings can be judged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,6 +143,10 @@ def _facts_of(trial: Trial) -> dict[str, str]:
         "lasted": number(head.duration_s, "s"),
         "requests": f"{len(trial.operations):,}",
     }
+    if others := len(trial.operations) - len(load_of(trial)):
+        facts["requests"] += (
+            f", of which {others:,} come before or after the load and are not drawn"
+        )
     if head.cut:
         facts["cut links"] = PAST[CutKind(head.cut)]
     facts |= {f"side {side}": " ".join(nodes) for side, nodes in head.sides.items()}
@@ -139,5 +154,5 @@ def _facts_of(trial: Trial) -> dict[str, str]:
         facts["hints"] = ", ".join(f"{count:,} {name}" for name, count in head.hints.items())
     if head.settings:
         facts["settings"] = ", ".join(f"{name} = {value}" for name, value in head.settings.items())
-    facts |= {name: number(value) for name, value in head.figures.items()}
+    facts |= {_LABELS.get(name, name): number(value) for name, value in head.figures.items()}
     return facts

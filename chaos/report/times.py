@@ -82,10 +82,10 @@ def during(trial: Trial) -> During:
     """From the detection of a single fault until its end; else during all faults."""
     spans, known = fault_spans(trial), noticed(trial)
     if not spans:
-        return During("in the whole trial", (Window(0, until_s(trial)),))
+        return During("under load", (Window(0, until_s(trial)),))
     if len(spans) == 1 and known is not None and known.from_s < known.until_s:
-        return During("once the fault was detected", (Window(known.from_s, known.until_s),))
-    return During("during the fault" if len(spans) == 1 else "during the faults", spans)
+        return During("once the fault was detected", (known,))
+    return During("during the fault" if len(spans) == 1 else "while a fault was in force", spans)
 
 
 def sides_of(trial: Trial) -> tuple[str, ...]:

@@ -25,6 +25,7 @@ from chaos.model.findings import (
 from chaos.model.links import PAST, CutKind
 from chaos.model.recording import LATE, Outcome, Recording, Trial
 from chaos.report.notes import Notes
+from chaos.report.words import number
 
 AS_PREDICTED: Final = "measurements match the predictions"
 SENT: Final = "the planned load was sent"
@@ -36,7 +37,7 @@ def judge(experiment: Experiment, recording: Recording) -> Judgement:
     """Check all rules, and collect what the report says."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
-        findings = Findings(observed=f"It was cut short, in {short.name}: {short.head.cut_short}.")
+        findings = Findings(observed=f"Trial {short.name} was cut short: {short.head.cut_short}.")
     elif recording.trials and all(_is_as_meant(trial, experiment) for trial in recording.trials):
         findings = experiment.conclude(recording)
     else:
@@ -133,7 +134,7 @@ def to_the_end(trial: Trial) -> RuleOutcome:
 def all_sent(trial: Trial) -> RuleOutcome:
     """Whether requests were sent on schedule; load that is not sent proves nothing."""
     late_s = trial.head.figures.get(LATE, 0.0)
-    said = f"all {len(trial.operations)} requests were sent, none more than {late_s:.1f} s late"
+    said = f"all {len(trial.operations):,} requests were sent, none more than {late_s:.1f} s late"
     if trial.head.repeated:
         said += f"; the trial was repeated because in the first attempt {trial.head.repeated}"
     return stated(SENT, trial, said, unknown=unlike_plan(trial))
@@ -173,7 +174,7 @@ def _as_predicted(
     trial: str, figures: Sequence[Figure], rows: Sequence[Availability]
 ) -> RuleOutcome:
     missed = [
-        f"{f.label} is {_shown(f.measured)} {f.unit}, predicted {_shown(f.predicted)}"
+        f"{f.label}: measured {number(f.measured, f.unit)}, predicted {number(f.predicted, f.unit)}"
         for f in figures
         if not f.holds
     ]
@@ -187,7 +188,3 @@ def _as_predicted(
     said = "; ".join(missed) or f"{counted(count, 'figure')} compared, none beyond its tolerance"
     verdict = Verdict.FAIL if missed else Verdict.PASS
     return RuleOutcome(rule=AS_PREDICTED, trial=trial, verdict=verdict, said=said)
-
-
-def _shown(value: float | None) -> str:
-    return "nothing" if value is None else f"{value:.4g}"

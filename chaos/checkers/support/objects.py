@@ -163,7 +163,7 @@ def ending(
     return Ending(
         values=tuple(values),
         tombstones=max((_tombstones(state) for state in primaries), default=0),
-        missing=f"{at(place)} was not dumped by {', '.join(absent)}" if absent else "",
+        missing=f"{at(place)} could not be read from {', '.join(absent)}" if absent else "",
         is_equal=len({_tag(state) for state in primaries}) <= 1,
         is_hinted=any(state.hinted_for for state in states),
     )

@@ -9,18 +9,7 @@ from matplotlib.axes import Axes
 from chaos.checkers.support.counters import hints_held
 from chaos.model.findings import Table
 from chaos.model.recording import Sample, Trial
-from chaos.report.style import (
-    LOST,
-    MUTED,
-    OK,
-    Chart,
-    KeyLine,
-    Tips,
-    beside,
-    panel,
-    sheet,
-    write,
-)
+from chaos.report.style import LOST, MUTED, OK, Chart, KeyLine, Tips, beside, panel, sheet, write
 from chaos.report.times import load_of, until_s
 from chaos.report.words import number
 
@@ -79,7 +68,7 @@ def _curves(trial: Trial, over_s: float, looks: Sequence[Sample]) -> tuple[_Curv
     return (
         _Curve(
             name="keys that differ",
-            meaning="A key differs while its primaries are not equal; only a sample is watched.",
+            meaning="The curve of keys whose primaries differ is from a small sample of keys.",
             colour=LOST,
             points=since((one.at_s, one.divergent or 0) for one in looks),
         ),
@@ -105,14 +94,14 @@ def _moments(trial: Trial, over_s: float) -> dict[str, float]:
 def _in_words(trial: Trial, over_s: float) -> str:
     moments, most_s = _moments(trial, over_s), number(trial.head.convergence_s_max, "s")
     if _EQUAL not in moments:
-        return f"Replicas were not all equal, or hints were left, after the limit of {most_s}."
+        return f"The lab never found all replicas equal and all hints gone; the limit is {most_s}."
     equal_s = moments[_EQUAL]
     after = f"{number(equal_s, 's')} after the fault was over"
     if _ASKED in moments:
         after += f" and {number(equal_s - moments[_ASKED], 's')} after the last request"
     return (
-        f"All replicas were equal and no hint was left {after}. The limit is {most_s} after faults"
-        " and load have ended."
+        f"The replicas' hash trees were equal and no hint was left {after}. The lab compares them"
+        f" only once faults and load have ended, and then allows {most_s}."
     )
 
 

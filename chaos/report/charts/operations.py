@@ -90,7 +90,7 @@ def fate_of(operation: Operation, notes: Notes) -> Fate:
 def _in_words(fates: Iterable[Fate], notes: Notes) -> str:
     found = list(fates)
     counts = [f"{found.count(fate):,} {fate}" for fate in _FATES if fate in found]
-    text = f"{counted(len(found), 'request')}: {listed(counts)}."
+    text = f"{counted(len(found), 'request')} under load: {listed(counts)}."
     return text if notes.stale is not None else f"{text} Stale reads were not looked for."
 
 

@@ -51,11 +51,7 @@ from chaos.report.words import number
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
 _SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
 _SIZES = {Outcome.OK: 2.6, Outcome.INFO: 3.6, Outcome.FAIL: 3.6}
-_MEANINGS = {
-    Outcome.OK: "answered",
-    Outcome.INFO: "unknown",
-    Outcome.FAIL: "refused",
-}
+_MEANINGS = {Outcome.OK: "answered", Outcome.INFO: "unknown", Outcome.FAIL: "refused"}
 _LATENCY_S_MIN = 0.0002
 _WHOLE_MS_S = 0.01
 """Latencies above this are rounded to whole milliseconds."""
@@ -90,11 +86,11 @@ def _how_to_read(trial: Trial) -> str:
     text = ""
     if load_of(trial):
         text = (
-            " Each dot is a request: when it was sent, and how long after its due time the outcome"
-            " was known. Below is the share of requests that were answered, mode by mode."
+            " Each dot is a request: when it was sent, and its latency, counted from when it was"
+            " due. Below is the share of requests that were answered, mode by mode."
         )
     if trial.head.faults:
-        text += " Tinted: the fault. Its darker edges: the lab was still making or ending it."
+        text += " Faults are tinted, and darker while the lab was starting or ending them."
     return text
 
 
@@ -109,7 +105,8 @@ def _in_words(trial: Trial) -> str:
     ]
     if not shares:
         return f"Clients sent no request {counted_in.said}."
-    return f"Requests answered {counted_in.said}: {', '.join(shares)}."
+    when = f" ({counted_in.spans[0].said})" if len(fault_spans(trial)) == 1 else ""
+    return f"Requests answered {counted_in.said}{when}, in all modes: {', '.join(shares)}."
 
 
 def _latency_row(trial: Trial, side: str) -> Row:

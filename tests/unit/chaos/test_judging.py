@@ -218,8 +218,8 @@ def test_predictions_that_came_true_are_counted() -> None:
 @pytest.mark.parametrize(
     ("figures", "rows", "said"),
     [
-        ([figure(96.9)], [row(40.0)], "answered is 96.9 %, predicted 100"),
-        ([figure(None)], [row(40.0)], "answered is nothing %, predicted 100"),
+        ([figure(96.9)], [row(40.0)], "answered: measured 96.9 %, predicted 100 %"),
+        ([figure(None)], [row(40.0)], "answered: measured -, predicted 100 %"),
         (
             [figure(100.0)],
             [row(43.1)],
@@ -305,7 +305,7 @@ def test_of_a_script_that_was_cut_short_nothing_is_concluded_and_it_is_no_pass()
     assert of_rule(whole, TO_THE_END).verdict is PASS
     assert of_rule(short, TO_THE_END).verdict is FAIL
     assert short.verdict is FAIL
-    assert short.findings.observed == "It was cut short, in t: the nodes do not notice."
+    assert short.findings.observed == "Trial t was cut short: the nodes do not notice."
     leaking = healthy(cut_short="it", probes=(probe("leak test", passed=False),))
     assert judged(leaking).verdict is INVALID
 

@@ -76,7 +76,7 @@ def test_nothing_dumped_or_a_home_left_out_is_invalid() -> None:
     assert convergence.check(_without(trial, "n1", "n2", "n3", "n4", "n5")).verdict is (
         Verdict.INVALID
     )
-    assert convergence.check(_without(trial, "n3")).said == "b/k was not dumped by n3"
+    assert convergence.check(_without(trial, "n3")).said == "b/k could not be read from n3"
     assert convergence.check(_without(trial, "n4", "n5")).verdict is Verdict.PASS
 
 

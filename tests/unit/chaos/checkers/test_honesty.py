@@ -18,7 +18,7 @@ def test_unknown_outcomes_may_surface_or_not() -> None:
     told.ends(late)
     outcome = _check(told)
     assert outcome.verdict is Verdict.PASS
-    assert outcome.said == "1 write refused, and no read or replica showed any"
+    assert outcome.said == "1 write refused; no read or replica showed a refused write"
 
 
 def test_a_failed_write_that_is_read_is_found() -> None:

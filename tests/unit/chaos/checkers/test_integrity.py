@@ -56,8 +56,8 @@ def test_a_value_that_nobody_wrote_there_is_found() -> None:
 
 def test_a_value_whose_write_failed_for_certain_was_not_really_written() -> None:
     told = Told()
-    read = told.read(told.write("x", outcome=FAIL))
-    assert _check(told).evidence == (read.index,)
+    read = told.read(write := told.write("x", outcome=FAIL))
+    assert _check(told).evidence == (write.index, read.index)
 
 
 def test_a_value_shown_before_it_was_sent_is_found() -> None:
@@ -65,8 +65,8 @@ def test_a_value_shown_before_it_was_sent_is_found() -> None:
     x = told.write("x", at=(5.0, 5.1))
     read = told.read(x, at=(4.0, 4.9))
     outcome = _check(told)
-    assert outcome.evidence == (read.index,)
-    assert "which was only made afterwards" in outcome.said
+    assert outcome.evidence == (x.index, read.index)
+    assert "wrote only later" in outcome.said
 
 
 def test_deleted_is_shown_only_where_somebody_had_begun_to_delete() -> None:

@@ -147,7 +147,7 @@ def test_an_object_that_a_home_did_not_dump_makes_it_invalid(primary: str) -> No
     broken = type(trial)(head=trial.head, operations=trial.operations, final=final)
     outcome = lost_writes.check(broken)
     assert outcome.verdict is Verdict.INVALID
-    assert outcome.said == f"b/k was not dumped by {primary}"
+    assert outcome.said == f"b/k could not be read from {primary}"
 
 
 def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
@@ -161,7 +161,7 @@ def test_a_loss_beside_a_missing_dump_is_a_loss() -> None:
     )
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (0,)
-    assert "b/l was not dumped by n1, n2, n3" in outcome.said
+    assert "b/l could not be read from n1, n2, n3" in outcome.said
 
 
 def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -> None:
@@ -174,7 +174,7 @@ def test_without_placements_a_dump_needs_as_many_homes_as_there_are_replicas() -
     outcome = lost_writes.check(
         type(trial)(head=trial.head, operations=trial.operations, final=final)
     )
-    assert outcome.said == "b/k was not dumped by 1 of 3 replicas"
+    assert outcome.said == "b/k could not be read from 1 of 3 replicas"
 
 
 def test_buckets_where_the_last_write_wins_are_not_its_business() -> None:

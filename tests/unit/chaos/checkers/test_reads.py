@@ -17,6 +17,13 @@ def test_a_read_that_misses_two_writes_of_its_own_client_is_told_with_its_depth(
     assert row[2:] == ("2", "100.0", "2", "2", "2.00", "2.20", "50.0", "0.0")
 
 
+def test_a_read_that_lacks_an_acknowledged_sibling_is_stale_here_as_in_the_rules():
+    told = Told()
+    told.write("one", by="c1", at=(0.1, 0.2))
+    told.read(told.write("other", by="c2", at=(1.0, 1.1)), by="c3", at=(2.0, 2.1))
+    assert table([told.trial()]).rows[0][2:4] == ("1", "100.0")
+
+
 def test_fresh_reads_have_no_depth() -> None:
     told = Told()
     only = told.write("only", by="c1", at=(0.1, 0.2))

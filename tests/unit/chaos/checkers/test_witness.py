@@ -125,7 +125,7 @@ def test_slower_requests_are_a_sign_of_what_slows_them(kind: str) -> None:
     told = _hit(kind, "n1>n2")
     _asked(told, 0.01, 1.0, 9.0)
     _asked(told, 0.05, 10.0, 19.0)
-    assert "50 % of requests took up to" in _check(told).said
+    assert "the p50 latency rose" in _check(told).said
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_one_slow_node_among_many_is_a_sign_by_its_own_requests() -> None:
     for node in (*NODES[:4] * 3, "n5"):
         _asked(told, 0.01, 1.0, 9.0, node=node)
         _asked(told, 0.05 if node == "n5" else 0.01, 10.0, 19.0, node=node)
-    assert "requests of n5 took up to" in _check(told).said
+    assert "latency at n5 rose" in _check(told).said
 
 
 def test_a_delay_that_lasts_all_the_time_is_known_by_a_probe_that_saw_it() -> None:

@@ -36,10 +36,8 @@ def concluded(run: Recording) -> Findings:
 def test_a_healthy_cluster_answers_all() -> None:
     judgement = judge(Baseline(), both())
     assert judgement.verdict is Verdict.PASS
-    assert judgement.findings.observed == (
-        "100.0 % of requests were answered; the median write took 4.0 ms through the mesh and"
-        " 2.0 ms past it."
-    )
+    for figure in ("100.0 %", "4.0 ms through", "2.0 ms without"):
+        assert figure in judgement.findings.observed
 
 
 def test_a_request_in_a_hundred_without_an_answer_is_too_many() -> None:
@@ -66,7 +64,7 @@ def test_the_table_sets_both_ways_side_by_side() -> None:
         ("write, p50", "4.0", "2.0"),
         ("write, p99", "4.0", "2.0"),
     )
-    assert table.columns == ("", "through the mesh", "past it")
+    assert table.columns == ("", "with proxies", "without")
 
 
 def test_what_was_put_in_place_before_is_not_timed() -> None:

@@ -65,7 +65,7 @@ def test_an_item_that_returns_from_nowhere_is_the_stores_fault() -> None:
     sets.ends(CART, first)
     outcome = rule(concluded(sets), EXPLAINED)
     assert outcome.verdict is Verdict.FAIL
-    assert outcome.said.startswith("1 came back from no concurrent cart: item 1")
+    assert outcome.said.startswith("1 came back although no concurrent cart had them: item 1")
     assert outcome.evidence == (3,)
 
 

@@ -46,7 +46,7 @@ def test_a_recovery_that_ends_while_clients_are_served_is_well() -> None:
 
 def test_the_tail_is_held_against_that_before_the_cut() -> None:
     found = figures(concluded(took_s=0.05))
-    [times] = [measured for label, measured in found.items() if "times before" in label]
+    [times] = [measured for label, measured in found.items() if "ratio" in label]
     assert times is not None
     assert round(times) == 5
 

@@ -74,13 +74,13 @@ def test_a_wiped_disk_differs_in_all_that_it_held() -> None:
 def test_a_node_that_was_away_differs_in_what_was_written_meanwhile() -> None:
     findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, PROPORTIONAL).verdict is Verdict.PASS
-    assert "2 keys were copied for 2 that differed" in rule(findings, PROPORTIONAL).said
+    assert "2 keys differed, and 2 copies" in rule(findings, PROPORTIONAL).said
 
 
 def test_moving_everything_for_few_differences_is_found_out() -> None:
     outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), PROPORTIONAL)
     assert outcome.verdict is Verdict.FAIL
-    assert "10 keys were copied for 2" in outcome.said
+    assert "2 keys differed, and 10 copies" in outcome.said
 
 
 def test_sending_everything_for_few_differences_is_found_out() -> None:

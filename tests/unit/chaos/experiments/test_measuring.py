@@ -114,15 +114,15 @@ def test_words_tell_the_worst_of_a_mode_and_no_average() -> None:
     cut.asks("A", GET, KNOWN)
     cut.asks("B", GET, KNOWN, answered=False)
     words = availability_in_words(availability([cut.trial()]))
-    assert "on side A, all requests with strict 2/2 were answered" in words
-    assert "On side B, only 0 % of reads with strict 2/2 were answered" in words
+    assert "on side A, all requests were answered with strict 2/2" in words
+    assert "On side B, the lowest share answered was 0 % of reads with strict 2/2" in words
 
 
 def test_words_name_the_greatest_distance_from_a_prediction() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN[:9])
     cut.asks("A", GET, KNOWN[9:], answered=False)
-    assert "10.0 points" in availability_in_words(availability([cut.trial()]))
+    assert "10.0 percentage points" in availability_in_words(availability([cut.trial()]))
 
 
 def test_words_say_if_nothing_was_measured() -> None:

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from chaos.experiments.moves import all_answered, phases, what_clients_saw
+from chaos.experiments.moves import all_answered, by_phase, phases, what_clients_saw
 from chaos.model.findings import Verdict
 from chaos.model.modes import Mode
 from chaos.model.recording import Action, Edge, ReplicaState
@@ -24,7 +24,7 @@ def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
 
 def test_requests_are_counted_by_phase():
     findings = what_clients_saw([trial()])
-    assert [float(row[4]) for row in findings.tables[0].rows] == [100, 50, 100, 100, 100]
+    assert [float(row[5]) for row in findings.tables[0].rows] == [100, 50, 100, 100, 100]
     assert findings.figures[0].measured == 12.0
     assert findings.rules[0].verdict is Verdict.PASS
 
@@ -33,6 +33,19 @@ def test_a_phase_begins_when_the_lab_begins_to_make_its_fault():
     made = trial()
     slow = replace(made.head.faults[0], began=Edge(from_s=9.0, until_s=10.0))
     assert phases(replace(made, head=replace(made.head, faults=(slow,))))["before"].until_s == 9.0
+
+
+def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
+    cut = Cut(mode=Mode(r=2, w=2, sloppy=False))
+    cut.asks("A", Action.GET, [5.0, 9.5, 15.0, 20.5, 26.0])
+    made = cut.trial()
+    edges = {"began": Edge(from_s=9.0, until_s=10.0), "ended": Edge(from_s=20.0, until_s=21.0)}
+    slow = replace(made.head.faults[0], **edges)
+    findings = by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
+    [row] = [row for row in findings.tables[0].rows if row[0] == "fault"]
+    assert (row[1], row[4]) == ("9.0 to 21.0 s", "3")
+    assert "9.0 to 21.0 s" in findings.observed
+    assert "3 of 3" in findings.observed
 
 
 def test_a_move_may_begin_before_the_fault_and_outlast_it():

@@ -51,7 +51,7 @@ def test_a_write_that_arrived_and_is_nowhere_is_not_as_predicted() -> None:
     run = recording(trial(ALL), trial(REPLIES, kept=False), trial(REQUESTS), experiment="one-way")
     [outcome] = [r for r in judge(OneWay(), run).findings.rules if r.rule == AS_PREDICTED]
     assert outcome.verdict is Verdict.FAIL
-    assert f"{DONE} is 0 %, predicted 100" in outcome.said
+    assert f"{DONE}: measured 0 %, predicted 100" in outcome.said
 
 
 def test_a_write_that_stands_beside_itself_fails() -> None:

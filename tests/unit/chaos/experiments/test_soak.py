@@ -50,10 +50,13 @@ def test_nothing_asked_proves_nothing() -> None:
 
 def test_what_happened_is_said_with_its_numbers() -> None:
     findings = Soak().conclude(recording(trial(answered=98, refused=2)))
-    assert findings.observed == (
-        "2 faults (kill 1, cut 1) in 1 round: 98.0 % of 100 requests were answered, 0.0 % of reads"
-        " were stale; replicas were equal 2.0 s after the last request, or sooner."
-    )
+    for figure in (
+        "2 faults (kill 1, cut 1)",
+        "98.0 % of 100",
+        "0.0 % of reads",
+        "2.0 s",
+    ):
+        assert figure in findings.observed
     broken, _, asked = findings.tables
     assert broken.rows == (
         ("made up", "10.0", "24.0", "kill", "kill of n1"),

@@ -84,7 +84,7 @@ def test_a_clock_that_makes_no_difference_is_not_as_predicted() -> None:
     assert as_predicted(sets) == {
         "connected, through n1 (slow)": True,
         "across the split, through n1 (slow)": False,
-        "across the split, through n2 beside it": False,
+        "across the split, through n2 (right clock)": False,
         "across the split, through n3 n4 n5": False,
     }
 

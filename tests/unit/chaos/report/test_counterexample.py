@@ -40,11 +40,11 @@ def test_a_stale_read_is_told_with_key_node_answer_write_and_faults():
     assert "b/k62" in one.facts["key"]
     assert "n4" in one.facts["node"]
     assert one.facts["answer"].startswith("404")
-    assert "#0" in one.facts["acknowledged before"]
-    assert "pause of n2" in one.facts["the cluster then"]
-    assert "moving" in one.facts["the cluster then"]
-    assert "cut of n5" not in one.facts["the cluster then"]
-    assert "No fault" in one.facts["the cluster at that write"]
+    assert "#0" in one.facts["earlier write"]
+    assert "pause of n2" in one.facts["the cluster at this request"]
+    assert "moving" in one.facts["the cluster at this request"]
+    assert "cut of n5" not in one.facts["the cluster at this request"]
+    assert "No fault" in one.facts["the cluster at the earlier write"]
     assert one.facts["held in the end"] == "n1 n2 n3: the value of write #0"
     assert [event.at_s for event in one.events if event.kind == "breach"] == [2.0, 3.0]
 
@@ -62,8 +62,18 @@ def test_a_crash_in_the_middle_of_a_request_was_not_in_force_when_it_was_sent():
     told.write("x", at=(2.0, 2.1))
     told.write("y", key="other", at=(1.9, 2.0))
     [one] = counterexamples(*judged(told, lost_writes.check))
-    assert one.facts["the cluster then"].startswith("No fault was in force. During the request")
-    assert "0 ms to 50 ms before the next fault" in one.facts["all cases"]
+    assert one.facts["the cluster at this request"].startswith(
+        "No fault was in force. During the request"
+    )
+    assert "between 0 ms and 50 ms before the next fault" in one.facts["all cases"]
+
+
+def test_a_fault_that_is_in_force_is_not_told_as_ended_with_others():
+    told = Told(head={"faults": (fault("kill", 1.0, 1.9, "n2"), fault("kill", 1.0, 2.1, "n1"))})
+    told.write("x", at=(2.0, 2.05))
+    [one] = counterexamples(*judged(told, lost_writes.check))
+    assert "In force: kill of n1." in one.facts["the cluster at this request"]
+    assert "earlier: end of" not in one.facts["the cluster at this request"]
 
 
 def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
@@ -73,9 +83,9 @@ def test_a_breach_that_no_request_shows_is_told_at_the_time_when_it_was_found():
 
     [one] = counterexamples(*judged(stale_read(), found_in_the_move))
     assert "request" not in one.facts
-    assert "#0" in one.facts["acknowledged before"]
-    assert "In force: pause of n2" in one.facts["the cluster then"]
-    assert "moving" in one.facts["the cluster then"]
+    assert "#0" in one.facts["earlier write"]
+    assert "In force: pause of n2" in one.facts["the cluster at the breach"]
+    assert "moving" in one.facts["the cluster at the breach"]
     assert (5.0, "breach", "a copy is gone") in one.events
 
 
@@ -90,7 +100,7 @@ def test_a_damaged_value_comes_before_the_loss_that_it_looks_like_and_names_its_
     first, *others = counterexamples(recording, replace(judgement, findings=findings))
     assert first.rule == integrity.RULE
     assert lost_writes.RULE in {one.rule for one in others}
-    assert "In force: kill of n2" in first.facts["the cluster at that write"]
+    assert "In force: kill of n2" in first.facts["the cluster at the earlier write"]
 
 
 def test_replicas_that_differ_name_the_odd_node_and_what_differs():
