@@ -13,7 +13,7 @@ from dynamo.node.placement import voter
 from dynamo.node.placement.leaving import Leaving
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
-from dynamo.node.requests.writes.writer import Writer
+from dynamo.node.requests.writes.write_pages import WritePages
 from dynamo.node.sync.new_replicas import Copying
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
@@ -68,20 +68,17 @@ def the_stage_is_not_on_disk():
 
 
 def a_refused_write_keeps_its_answers():
-    earlier = {}
-
     def wrong(right):
-        def write(writer, put, *arguments):
-            anew = right(writer, put, *arguments)
-            for _ in range(earlier[put.value].acks if put.value in earlier else 0):
+        def attempt(pages, paged):
+            before, anew = paged.write, right(pages, paged)
+            for _ in range(before.acks if before else 0):
                 anew._tally.asked(primary=True)
                 anew._tally.stored(primary=True)
-            earlier[put.value] = anew
             return anew
 
-        return write
+        return attempt
 
-    return replaced(Writer, "attempt", wrong)
+    return replaced(WritePages, "_attempt", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

@@ -64,6 +64,11 @@ class Replica(Part):
             ListKeys: answered_by(self.list_keys),
         }
 
+    @property
+    def has_room(self) -> bool:
+        """See `ObjectStore`."""
+        return self._objects.has_room
+
     def take_writes(self, takes: bool) -> None:
         """Store what is sent from now on, or refuse it because this node is leaving."""
         self._takes_writes = takes

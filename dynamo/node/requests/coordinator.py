@@ -40,7 +40,7 @@ from dynamo.node.requests.writes.forwarded import Forwarded
 from dynamo.node.requests.writes.forwarding import Written
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.requests.writes.write_pages import PAGE_KEYS_MAX, WritePages
+from dynamo.node.requests.writes.write_pages import PAGE_KEYS_MAX
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stats import Stats
 from dynamo.rpc.messages.base import Reply
@@ -89,7 +89,6 @@ class Coordinator:
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
-        self._pages = WritePages(env, self._writer, versions, replica)
         self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
 
     async def put(
@@ -166,7 +165,8 @@ class Coordinator:
                 )
             except BadRequest as error:
                 errors[key] = error
-        left = dict(zip(puts, await self._pages.write([*puts.values()], until_s), strict=True))
+        finishes = await self._writer.write_page([*puts.values()], until_s)
+        left = dict(zip(puts, finishes, strict=True))
         self._counts.page([key for key, finish in left.items() if not finish], began_s)
         if unmet := [(key, finish) for key, finish in left.items() if finish]:
             ends = await each(unmet, lambda one: self._counted(one[0], "put", puts[one[0]], one[1]))

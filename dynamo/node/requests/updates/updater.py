@@ -5,7 +5,7 @@
    other.
 2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
    lose to an earlier one from a faster clock, and an increment to a delete that came before it.
-3. In one `ObjectStore.write` it merges what it read into its copy, joins, applies, and writes one
+3. In one change of its copy it merges what it read into that, joins, applies, and writes one
    value. That state is sent as any write is. The collector's proof allows S from reading a state to
    sending it (`node/tombstones/collector.py`), so S counts from step 2.
 4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer
@@ -31,7 +31,6 @@ from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import (
     BadRequest,
-    DeadlineExceeded,
     DynamoError,
     OutcomeUnknown,
     QuorumError,
@@ -41,6 +40,7 @@ from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates.client_update import Applied, ClientUpdate
 from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.writes.write_pages import PagedWrite
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import UpdateDone
 
@@ -96,8 +96,6 @@ class Updater:
         until_s = min(request.deadline_s, sends_until_s)
         found = await self._read_before(request, until_s)
         await writer.fetch(request.key, until_s)
-        if self._clock_s() >= until_s:
-            raise DeadlineExceeded(definite=True)
         updated, minted_by, is_changed = updates.Updated(found, []), Actor(b""), False
 
         def change(held: Siblings, actor: Actor, floor: int) -> Siblings:
@@ -109,20 +107,18 @@ class Updater:
             minted_by, is_changed = actor, updated.state is not before
             return updated.state
 
+        detached = partial(versions.change_detached, request.key, change)
+        route, done = writer.route_of(request), env.loop.create_future()
+        paged = PagedWrite(request, route, sends_until_s, change, detached, done)
+        writer.pages.add(paged)
         try:
-            acks, state = await writer.replicate(
-                request,
-                writer.route_of(request),
-                sends_until_s,
-                partial(versions.change_own_copy, request.key, change),
-                partial(versions.change_detached, request.key, change),
-            )
+            acks = await writer.pages.until_met(paged)
         except DynamoError as error:
             error.definite |= not is_changed
             raise
         if updated.has_won:
             await self._confirm(request, updated.state, minted_by)
-        return Applied(acks, updated.results, clock_of(state))
+        return Applied(acks, updated.results, clock_of(paged.state))
 
     async def _read_before(self, request: ClientUpdate, until_s: float) -> Siblings:
         """What R replicas hold, or all that can be reached if the client has seen more.

@@ -13,7 +13,6 @@ policy and everything that this node holds of the key: its own copy and its hint
 import logging
 import math
 from collections.abc import Callable, Sequence
-from functools import partial
 
 from dynamo.core.codec import encode_siblings
 from dynamo.core.conflicts import apply_policy, state_after_write
@@ -81,20 +80,13 @@ class VersionGenerator:
         self._paused_until_s = -math.inf
         self._pause_s = PAUSE_S_MIN
 
-    def from_own_copy(self, put: ClientWrite, on_stored: OnCommit) -> bytes | None:
-        """Write to the own copy. Returns the encoded state to send to the other replicas.
-
-        Returns None if the own copy cannot be written now; `on_stored` is not called then.
+    def state_after(self, put: ClientWrite, state: Siblings, actor: Actor, floor: int) -> Siblings:
+        """The `Update` of the own copy by a write.
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
             NotReady: it is a touch, and the own copy is behind.
-            Overloaded: too many writes wait for the disk.
         """
-        return self.change_own_copy(put.key, partial(self.state_after, put), on_stored)
-
-    def state_after(self, put: ClientWrite, state: Siblings, actor: Actor, floor: int) -> Siblings:
-        """The `Update` of the own copy by a write. Raises as `from_own_copy`."""
         value, context = put.value, put.context
         if is_touch(value):
             now_ms = self._cluster_ms()
@@ -108,17 +100,20 @@ class VersionGenerator:
         self._check_size(put, state, after)
         return after
 
-    def change_own_copy(self, key: bytes, update: Update, on_stored: OnCommit) -> bytes | None:
-        """As `from_own_copy`, for any change of the state of an encoded key."""
-        states = self.change_own_copies(((key, update),), on_stored)
-        return states[0] if states else None
-
     def change_own_copies(
         self, writes: Sequence[tuple[bytes, Update]], on_stored: OnCommit
-    ) -> list[bytes] | None:
-        """As `change_own_copy`, for a page of keys. If it raises, none of them has changed."""
+    ) -> list[bytes]:
+        """Change a page of encoded keys. Returns the encoded states to send to the other replicas.
+
+        There are fewer if the keys are large. There are none if the own copies cannot be written
+        now; `on_stored` is not called then.
+
+        Raises:
+            Overloaded: too many writes wait for the disk. No key has changed, nor if an update
+                raises.
+        """
         if self._clock_s() < self._paused_until_s:
-            return None
+            return []
 
         def stored(error: StorageError | None) -> None:
             if error is None:
@@ -132,9 +127,9 @@ class VersionGenerator:
             states = self._objects.write_page(writes, stored)
         except StorageError as error:
             log.error("own copy cannot be read", extra={"reason": str(error)})
-            return None
+            return []
         if self._detached:
-            for key, _ in writes:
+            for key, _ in writes[: len(states)]:
                 self._detached.forget(key)
         return states
 

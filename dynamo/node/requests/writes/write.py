@@ -68,6 +68,7 @@ class Write:
         check_room: CheckRoom,
         replaces_until_s: float,
         notes: Notes | None = None,
+        done: asyncio.Future[None] | None = None,
     ) -> None:
         """Send nothing yet.
 
@@ -81,6 +82,7 @@ class Write:
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and forgotten since.
             notes: the record for the receipt, if the client wants one.
+            done: the future to resolve, if the request waits for one already.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
@@ -108,7 +110,7 @@ class Write:
         tally.asked_all(route.slots)
         if tally.verdict is Verdict.LOST:
             raise too_few_nodes(tally)
-        self.done: asyncio.Future[None] = self._env.loop.create_future()
+        self.done = env.loop.create_future() if done is None else done
 
     @property
     def acks(self) -> int:

@@ -1,113 +1,240 @@
-"""Coordinates many writes of a client with one commit here, and without a task for each.
+"""Makes the writes that this node coordinates. Those of one turn of the loop share a page.
 
-A page takes the writes that this node coordinates from its own copies. Each is a `Write` as any
-other, with its own tally, stand-ins and hints; `peers/put_batches.py` joins their messages. If the
-page cannot begin, nothing was stored, and each write is left to be made alone, with its own error.
+A page is one commit here, whether its writes come from single requests, from a bulk request or from
+peers. Each of them is a `Write` with its own tally, stand-ins and hints; `peers/put_batches.py`
+joins their messages. If a page cannot begin, nothing was stored, and each of its writes begins as a
+page of one, which finds its own error.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from dynamo.core.siblings import Heads
-from dynamo.errors import DynamoError
+from msgspec import Struct
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.ids import NodeId
+from dynamo.core.quorum import WriteQuorum
+from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.writes.client_write import ClientWrite
+from dynamo.node.requests.environment import Environment, catch_up
+from dynamo.node.requests.writes.client_write import AnyWrite
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.write import Write
-from dynamo.node.requests.writes.writer import Writer
+from dynamo.storage.objects import Update
 
 PAGE_KEYS_MAX: Final = 256
 """So many keys take the event loop for about 10 ms."""
 
-_VALUE_BYTES_MAX: Final = 16 * 2**10
-"""Larger values gain nothing from a page, and would make its commit large."""
 
-Finish = Callable[[ClientWrite], Awaitable[object]]
-"""Takes a write to its end. Raises as `Coordinator.put`."""
+class PagedWrite(Struct, eq=False):
+    """A write on its way through a page.
+
+    Attributes:
+        route: the nodes to ask.
+        sends_until_s: loop time after which its state must not be sent any more.
+        update: changes the own copy, if this node is a primary. It may be called twice.
+        detached: makes the state otherwise; see `VersionGenerator`.
+        done: as of a `Write`. A write that is cancelled or expires before its page is not made.
+        write: its last attempt.
+        state: encoded; empty until it has its dot, and if an update left a missing key missing.
+    """
+
+    put: AnyWrite[Any]
+    route: Route
+    sends_until_s: float
+    update: Update
+    detached: Callable[[Callable[[bytes], None]], bytes]
+    done: asyncio.Future[None]
+    write: Write | None = None
+    state: bytes = b""
+
+    def expire(self) -> None:
+        """The deadline of the request has passed."""
+        if self.write is not None:
+            self.write.expire()
+        elif not self.done.done():
+            self.done.set_exception(DeadlineExceeded(definite=True))
 
 
 class WritePages:
-    """Begins pages of writes."""
+    """Gives writes their dots, stores and sends them, and waits for their quorums."""
 
     def __init__(
-        self, env: Environment, writer: Writer, versions: VersionGenerator, replica: Replica
+        self,
+        env: Environment,
+        view: ClusterView,
+        versions: VersionGenerator,
+        replica: Replica,
+        epochs: Epochs,
     ) -> None:
         self._env = env
-        self._writer = writer
+        self._view = view
         self._versions = versions
         self._replica = replica
+        self._epochs = epochs
+        self._open: list[PagedWrite] = []
 
-    async def write(self, puts: Sequence[ClientWrite], until_s: float) -> list[Finish | None]:
-        """Make the writes that can share a page. None for each that has met its quorum."""
-        env, writer, fetcher = self._env, self._writer, self._replica.fetcher
-        await fetcher.for_page((put.key for put in puts), until_s)
-        left: list[Finish | None] = [writer.write] * len(puts)
-        if env.loop.time() >= until_s:
-            return left
-        sends_until_s = env.loop.time() + env.stragglers_s_max
-        bytes_max = min(_VALUE_BYTES_MAX, writer.state_bytes_max)
-        own = [
-            (at, put, route)
-            for at, put in enumerate(puts)
-            if (route := writer.route_of(put)).is_coordinator(env.me)
-            and len(put.value) <= bytes_max
-            and not isinstance(put.context, Heads)
-            and not fetcher.would_wait(put.key)
-        ]
-        if not own:
-            return left
+    def add(self, paged: PagedWrite, *, is_large: bool = False) -> None:
+        """Begin a write at the end of this turn. The caller must wait for it without a pause."""
+        # A large value gains nothing from a page, and a large copy is in memory only now.
+        if is_large or self._replica.fetcher.states:
+            self._begin([paged])
+            return
+        if not self._open:
+            self._env.loop.call_soon(self._begin_open)
+        self._open.append(paged)
+        if len(self._open) == PAGE_KEYS_MAX:
+            self._begin_open()
+
+    async def until_met(self, paged: PagedWrite) -> int:
+        """Wait for the quorum of a write. Returns the number of nodes that have stored it.
+
+        Raises:
+            DynamoError: as for `Coordinator.put`.
+        """
+        put, deadlines, is_first = paged.put, self._env.deadlines, True
         try:
-            writes = [writer.attempt(put, route, sends_until_s) for _, put, route in own]
-            states = self._versions.change_own_copies(
-                [(put.key, partial(self._versions.state_after, put)) for _, put, _ in own],
-                partial(self._stored, writes),
-            )
-        except DynamoError:
-            return left
-        if states is None:
-            return left
-        del own[len(states) :], writes[len(states) :]
-        for write, state in zip(writes, states, strict=True):
-            write.start(state, stored_by=env.me)
-        await _until_done(writes, until_s)
-        for (at, _, route), write, state in zip(own, writes, states, strict=True):
-            left[at] = None
-            if write.done.exception() is not None:
-                left[at] = partial(
-                    writer.until_met,
-                    route=route,
-                    sends_until_s=sends_until_s,
-                    write=write,
-                    state=state,
-                )
-        return left
+            while True:
+                deadlines.add(paged, put.deadline_s)
+                try:
+                    await paged.done
+                    break
+                except PlacementPassed:
+                    is_first = False
+                finally:
+                    deadlines.remove(paged)
+                # The replicas have changed. The new ones get the same state, with the same dot.
+                await catch_up(self._epochs, paged.route, min(put.deadline_s, paged.sends_until_s))
+                paged.route, paged.done = self.route_of(put), self._env.loop.create_future()
+                self._attempt(paged).start(paged.state, stored_by=None)
+        except DynamoError as error:
+            if paged.state:
+                is_nowhere = is_first and error.definite
+                error.definite = is_nowhere and self._versions.take_back(put.key, paged.state)
+            raise
+        if not paged.state or paged.write is None:
+            return 0
+        if put.trace is not None:
+            put.trace.write_is_met()
+        return paged.write.acks
+
+    def route_of(self, put: AnyWrite[Any]) -> Route:
+        """The nodes that a write goes to now."""
+        return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
+
+    def _begin_open(self) -> None:
+        page, self._open = self._open, []
+        self._begin(page)
+
+    def _begin(self, page: list[PagedWrite]) -> None:
+        me, now_s, epoch = self._env.me, self._env.loop.time(), self._view.ring.epoch
+        own: list[PagedWrite] = []
+        for paged in page:
+            if now_s >= paged.put.deadline_s or now_s >= paged.sends_until_s:
+                paged.expire()
+            if paged.done.done():
+                continue
+            if paged.route.epoch != epoch:
+                paged.route = self.route_of(paged.put)
+            if paged.route.is_coordinator(me):
+                own.append(paged)
+            else:
+                self._begin_detached(paged)
+        # A full disk still takes deletes, so they must not share a commit with other writes.
+        if len(own) > 1 and self._replica.has_room:
+            own = own[self._begin_own(own) :]
+        for paged in own:
+            if not self._begin_own([paged]):
+                self._begin_detached(paged)
+
+    def _begin_own(self, page: list[PagedWrite]) -> int:
+        """Change the own copies in one commit. Returns how many of the writes that has settled."""
+        started: list[Write] = []
+        try:
+            writes = [*map(self._attempt, page)]
+            updates = [(paged.put.key, paged.update) for paged in page]
+            states = self._versions.change_own_copies(updates, partial(self._stored, started))
+        except Exception as error:  # whatever it is, the request must hear of it
+            if len(page) > 1:
+                return 0
+            page[0].done.set_exception(error)
+            return 1
+        for paged, write, state in zip(page, writes, states, strict=False):
+            if state:
+                paged.state = state
+                write.start(state, stored_by=self._env.me)
+                started.append(write)
+            else:
+                paged.done.set_result(None)
+        return len(states)
 
     def _stored(self, writes: list[Write], error: DynamoError | None) -> None:
         me, outcome = self._env.me, self._replica.outcome(error)
         for write in writes:
             write.on_reply(me, outcome)
 
+    def _begin_detached(self, paged: PagedWrite) -> None:
+        try:
+            write = self._attempt(paged)
+            paged.state = paged.detached(write.check)
+        except Exception as error:
+            paged.done.set_exception(error)
+            return
+        if paged.state:
+            write.start(paged.state, stored_by=None)
+        else:
+            paged.done.set_result(None)
 
-async def _until_done(writes: list[Write], until_s: float) -> None:
-    """Wait until each write has met its quorum or failed."""
+    def _attempt(self, paged: PagedWrite) -> Write:
+        """The write with one placement, not started yet.
+
+        Raises:
+            QuorumError: too few nodes can be asked; definite.
+        """
+        put = paged.put
+        paged.write = write = Write(
+            self._env,
+            put.key,
+            paged.route,
+            put.quorum,
+            self._stand_ins,
+            self._replica.check_room,
+            paged.sends_until_s,
+            None if put.trace is None else put.trace.begin_write(self._env.me),
+            paged.done,
+        )
+        put.account = write.account
+        return write
+
+    def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
+        if not quorum.sloppy:
+            return []
+        reachable = self._view.reachable
+        stand_ins = self._view.preference_list(key, quorum.n).stand_ins
+        return [node for node in stand_ins if node in reachable]
+
+
+async def until_done(page: Sequence[PagedWrite], until_s: float) -> None:
+    """Wait, without a task for each, until the first attempt of each write has ended."""
 
     def expire() -> None:
-        for write in writes:
-            write.expire()
+        for paged in page:
+            paged.expire()
 
     timer = asyncio.get_running_loop().call_at(until_s, expire)
     try:
-        for write in writes:
-            if not write.done.done():
+        for paged in page:
+            if not paged.done.done():
                 with suppress(DynamoError):
-                    await write.done
+                    await paged.done
     except asyncio.CancelledError:
-        for write in writes:
-            write.done.cancel()
+        for paged in page:
+            paged.done.cancel()
         raise
     finally:
         timer.cancel()

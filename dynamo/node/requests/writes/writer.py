@@ -1,19 +1,17 @@
-"""Finds the coordinator of each write, and makes those writes for which it is this node.
+"""Finds the coordinator of each write, and begins those for which it is this node.
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
 coordinates it under a new actor (`version_generator.py`).
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import (
-    encode_siblings,
-)
+from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.joint_quorum import write_tally
 from dynamo.core.quorum import Verdict, WriteQuorum
@@ -35,15 +33,26 @@ from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done
 from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.requests.writes.write import Write, too_few_nodes
+from dynamo.node.requests.writes.write import too_few_nodes
+from dynamo.node.requests.writes.write_pages import PagedWrite, WritePages, until_done
 from dynamo.rpc.messages.replicas import PutDone
-from dynamo.storage.engine import OnCommit
+
+_PAGED_BYTES_MAX: Final = 16 * 2**10
+"""A larger value has a page of its own."""
+
+Finish = Callable[[ClientWrite], Awaitable[object]]
+"""Takes a write to its end. Raises as `Coordinator.put`."""
 
 _T = TypeVar("_T")
 
 
 class Writer:
-    """Coordinates or forwards writes."""
+    """Coordinates or forwards writes.
+
+    Attributes:
+        pages: makes those that this node coordinates.
+        route_of: see `WritePages`.
+    """
 
     def __init__(
         self,
@@ -64,6 +73,8 @@ class Writer:
         self._epochs = epochs
         self._clock_s = env.loop.time
         self.state_bytes_max = state_bytes_max
+        self.pages = WritePages(env, view, versions, replica, epochs)
+        self.route_of = self.pages.route_of
         self._forwarding = Forwarding(
             env.me, epochs, read_back, env.counters, env.loop.time, env.stopwatch_s
         )
@@ -142,10 +153,6 @@ class Writer:
         now_s = self._clock_s()
         await trace.whole(now_s + max(deadline_s - now_s, 0.0) / 2)
 
-    def route_of(self, put: AnyWrite[Done_co]) -> Route:
-        """The nodes that a write goes to now."""
-        return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
-
     async def _forward(self, put: ClientWrite, route: Route) -> Written:
         if answer := await self.forward(put, route):
             return await self._forwarding.written(put, *answer)
@@ -181,17 +188,44 @@ class Writer:
         if self._replica.fetcher.would_wait(put.key):
             await self.fetch(put.key, put.deadline_s)
             route = self.route_of(put)
-        env, versions, now_s = self._env, self._versions, self._clock_s()
-        if now_s >= put.deadline_s:
-            raise DeadlineExceeded(definite=True)  # nothing was sent
-        acks, state = await self.replicate(
+        paged = self._begin(put, route)
+        acks = await self.pages.until_met(paged)
+        state = readable(paged.state, self._env.me, acks) if put.return_state else None
+        return Written(acks, state)
+
+    def _begin(self, put: ClientWrite, route: Route) -> PagedWrite:
+        env, versions = self._env, self._versions
+        paged = PagedWrite(
             put,
             route,
-            now_s + env.stragglers_s_max,
-            partial(versions.from_own_copy, put),
+            self._clock_s() + env.stragglers_s_max,
+            partial(versions.state_after, put),
             partial(versions.detached, put),
+            env.loop.create_future(),
         )
-        return Written(acks, readable(state, env.me, acks) if put.return_state else None)
+        self.pages.add(paged, is_large=len(put.value) > _PAGED_BYTES_MAX)
+        return paged
+
+    async def write_page(self, puts: Sequence[ClientWrite], until_s: float) -> list[Finish | None]:
+        """Make many writes, without a task for each. None for each that has met its quorum."""
+        fetcher, bytes_max = self._replica.fetcher, min(_PAGED_BYTES_MAX, self.state_bytes_max)
+        await fetcher.for_page((put.key for put in puts), until_s)
+        begun = {
+            at: self._begin(put, route)
+            for at, put in enumerate(puts)
+            if (route := self.route_of(put)).is_coordinator(self._env.me)
+            and len(put.value) <= bytes_max
+            and not isinstance(put.context, Heads)
+            and not fetcher.would_wait(put.key)
+        }
+        await until_done([*begun.values()], until_s)
+        left: list[Finish | None] = [self.write] * len(puts)
+        for at, paged in begun.items():
+            left[at] = None if paged.done.exception() is None else partial(self._finish, paged)
+        return left
+
+    def _finish(self, paged: PagedWrite, _put: ClientWrite) -> Awaitable[int]:
+        return self.pages.until_met(paged)
 
     async def fetch(self, key: bytes, until_s: float) -> None:
         """Have the own copy read off the loop if it is cold or large, just before it is changed.
@@ -203,87 +237,6 @@ class Writer:
         if fetcher.would_wait(key) and not await fetcher.fetched([key], until_s):
             raise DeadlineExceeded(definite=True)
 
-    def replicate(
-        self,
-        put: AnyWrite[Done_co],
-        route: Route,
-        sends_until_s: float,
-        from_own_copy: Callable[[OnCommit], bytes | None],
-        detached: Callable[[Callable[[bytes], None]], bytes],
-    ) -> Awaitable[tuple[int, bytes]]:
-        """Give a write its dot, and send it. The result waits for its quorum; await it at once.
-
-        Args:
-            put: the write.
-            route: the nodes to ask.
-            sends_until_s: loop time after which its state must not be sent any more.
-            from_own_copy: makes the state if this node is a primary; see `VersionGenerator`.
-            detached: makes it otherwise.
-
-        Returns:
-            The number of nodes that have stored it, and the encoded state.
-        """
-        me, write = self._view.me, self.attempt(put, route, sends_until_s)
-
-        def stored(error: DynamoError | None) -> None:
-            write.on_reply(me, self._replica.outcome(error))
-
-        own = from_own_copy(stored) if route.is_coordinator(me) else None
-        state = detached(write.check) if own is None else own
-        if state:
-            write.start(state, stored_by=None if own is None else me)
-        return self.until_met(put, route, sends_until_s, write, state)
-
-    async def until_met(
-        self, put: AnyWrite[Done_co], route: Route, sends_until_s: float, write: Write, state: bytes
-    ) -> tuple[int, bytes]:
-        """Wait for the quorum of a write that has started; as the result of `replicate`."""
-        if not state:  # an update has left a missing key missing
-            return 0, state
-        env = self._env
-        is_first = True
-        try:
-            while True:
-                env.deadlines.add(write, put.deadline_s)
-                try:
-                    await write.done
-                    break
-                except PlacementPassed:
-                    is_first = False
-                finally:
-                    env.deadlines.remove(write)
-                # The replicas have changed. The new ones get the same state, with the same dot.
-                await catch_up(self._epochs, route, min(put.deadline_s, sends_until_s))
-                route = self.route_of(put)
-                write = self.attempt(put, route, sends_until_s)
-                write.start(state, stored_by=None)
-        except DynamoError as error:
-            is_nowhere = is_first and error.definite
-            error.definite = is_nowhere and self._versions.take_back(put.key, state)
-            raise
-        if put.trace is not None:
-            put.trace.write_is_met()
-        return write.acks, state
-
-    def attempt(self, put: AnyWrite[Done_co], route: Route, sends_until_s: float) -> Write:
-        """A write with one placement, not started yet.
-
-        Raises:
-            QuorumError: too few nodes can be asked; definite.
-        """
-        write = Write(
-            self._env,
-            put.key,
-            route,
-            put.quorum,
-            self._stand_ins,
-            self._replica.check_room,
-            sends_until_s,
-            None if put.trace is None else put.trace.begin_write(self._view.me),
-        )
-        put.account = write.account
-        return write
-
     async def whole(
         self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
     ) -> Context:
@@ -293,13 +246,6 @@ class Writer:
         slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
         timeout_s = min(self._env.replica_timeout_s, max(deadline_s - self._clock_s(), 0.0))
         return await self._contexts.whole(key, context, slots, timeout_s)
-
-    def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
-        if not quorum.sloppy:
-            return []
-        reachable = self._view.reachable
-        stand_ins = self._view.preference_list(key, quorum.n).stand_ins
-        return [node for node in stand_ins if node in reachable]
 
 
 def _coordinators(route: Route) -> list[NodeId]:

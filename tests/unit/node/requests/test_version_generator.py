@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from functools import partial
 
 import pytest
 
@@ -46,10 +47,10 @@ class _Node:
     async def write(self, body: bytes = b"v") -> bytes | None:
         """Write blindly to the own copy, and wait for the commit."""
         ended: asyncio.Future[StorageError | None] = asyncio.get_running_loop().create_future()
-        state = self.versions.from_own_copy(_new(body), ended.set_result)
-        if state is not None:
+        update = partial(self.versions.state_after, _new(body))
+        if states := self.versions.change_own_copies([(KEY, update)], ended.set_result):
             await ended
-        return state
+        return states[0] if states else None
 
     def write_detached(self, new, check=lambda state: None):
         return self.versions.detached(new, check)
