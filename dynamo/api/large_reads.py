@@ -1,18 +1,25 @@
-"""A bound on concurrent reads of large values.
+"""Reads of large values: a bound on how many run at once, and their decoding in steps.
 
-A read holds its value until the other replicas have answered, and blocks the event loop for 0.1 s
-at 50 MiB. Dozens at once would delay all other requests and hold all those values in memory. The
-size of a value is known only after it was read or stored once, so keys of large values are
-remembered.
+A read holds its value until the other replicas have answered, so dozens at once would hold all
+those values in memory. The size of a value is known only after it was read or stored once, so keys
+of large values are remembered.
 """
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from io import BytesIO
 from typing import Final
 
-from dynamo.core.ids import Key
+from msgspec import structs
+
+from dynamo.api.views import ObjectView, view_of
+from dynamo.core.codec import decode_value, split_value
+from dynamo.core.ids import Dot, Key
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Encoded, Siblings
 from dynamo.errors import Overloaded
 
 VALUE_BYTES: Final = 2**20
@@ -21,6 +28,7 @@ VALUE_BYTES: Final = 2**20
 AT_ONCE_MAX: Final = 2
 WAIT_S_MAX: Final = 5.0
 _KEYS_MAX: Final = 4096
+_STEP_BYTES: Final = 2**19
 
 
 class LargeReads:
@@ -41,9 +49,8 @@ class LargeReads:
         if len(self._keys) > _KEYS_MAX:
             self._keys.popitem(last=False)
 
-    @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
-        """Wait until fewer than `AT_ONCE_MAX` large values are being read.
+    async def begin(self) -> None:
+        """Wait until fewer than `AT_ONCE_MAX` large values are being read. `end` must follow.
 
         Raises:
             Overloaded: not within `WAIT_S_MAX`.
@@ -53,7 +60,52 @@ class LargeReads:
                 await self._turns.acquire()
         except TimeoutError:
             raise Overloaded("too many large values are being read") from None
+
+    def end(self) -> None:
+        """A read that has begun is over."""
+        self._turns.release()
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """`begin` and `end`."""
+        await self.begin()
         try:
             yield
         finally:
-            self._turns.release()
+            self.end()
+
+
+async def view_in_steps(
+    state: Siblings, conflicts: Conflicts, cluster_ms: Callable[[], int], by_stand_ins: bool
+) -> ObjectView:
+    """`view_of`, with turns of the loop for others while large bodies are copied.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    bodies: dict[Dot, memoryview] = {}
+
+    def without_body(dot: Dot, encoded: Encoded) -> Encoded:
+        rest, body = split_value(encoded)
+        if len(body) <= _STEP_BYTES or decode_value(rest).datatype_state:
+            return encoded
+        bodies[dot] = body
+        return rest
+
+    entries = {
+        actor: (last, tuple(without_body(Dot(actor, last - age), v) for age, v in enumerate(live)))
+        for actor, (last, live) in state.entries.items()
+    }
+    view = view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins=by_stand_ins)
+    for at, (dot, value) in enumerate(view.values):
+        if dot in bodies and not value.deleted:
+            view.values[at] = dot, replace(value, body=await _copied(bodies[dot]))
+    return structs.replace(view, state=state)
+
+
+async def _copied(body: memoryview) -> bytes:
+    copy = BytesIO()  # it hands its buffer over without copying it again
+    for start in range(0, len(body), _STEP_BYTES):
+        copy.write(body[start : start + _STEP_BYTES])
+        await asyncio.sleep(0)
+    return copy.getvalue()

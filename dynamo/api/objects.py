@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.large_reads import VALUE_BYTES, LargeReads
+from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Content
@@ -118,21 +118,23 @@ class Objects:
             Overloaded: too many large values are being read.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        quorum, report, get = properties.read_quorum(asked), ReadReport(), self._coordinator.get
-        if self._large.expects(key):
-            async with self._large.turn():
-                state = await get(
-                    key, quorum, timeout_s=timeout_s, trace=trace, report=report, session=session
-                )
-        else:
-            state = await get(
+        quorum, report, large = properties.read_quorum(asked), ReadReport(), self._large
+        if has_turn := large.expects(key):
+            await large.begin()
+        try:
+            state = await self._coordinator.get(
                 key, quorum, timeout_s=timeout_s, trace=trace, report=report, session=session
             )
-        view = view_of(
-            state, properties.conflicts, self._cluster_ms, by_stand_ins=not report.primaries
-        )
-        if view.values and len(view.values[0][1].body) > VALUE_BYTES:
-            self._large.note(key)
+            conflicts, by_stand_ins = properties.conflicts, not report.primaries
+            if report.size_bytes <= VALUE_BYTES:
+                view = view_of(state, conflicts, self._cluster_ms, by_stand_ins=by_stand_ins)
+            else:
+                view = await view_in_steps(state, conflicts, self._cluster_ms, by_stand_ins)
+                if any(len(value.body) > VALUE_BYTES for _, value in view.values):
+                    large.note(key)
+        finally:
+            if has_turn:
+                large.end()
         if is_counted and view.exists:
             self._counters.read_hits += 1
         elif is_counted:

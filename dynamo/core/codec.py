@@ -24,6 +24,7 @@ size, plus a fixed amount, of memory.
 import struct
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import starmap
 from typing import Annotated, Final
 
@@ -31,7 +32,7 @@ import msgpack
 import msgspec
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
-from dynamo.core.siblings import EMPTY, Clock, Context, Entry, Heads, Siblings
+from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
 from dynamo.core.values import TOUCH_TYPE, Link, Value
 from dynamo.errors import BadRequest, CodecError
 
@@ -52,6 +53,9 @@ malformed head can claim: msgpack allocates the declared length of every nested 
 
 TOUCHED: Final = -1
 """From `written_death_ms`: the state has a touch, so its values must be decoded."""
+
+VIEWED_BYTES_MIN: Final = 2**20
+"""The values of a state of this size are decoded as views. To copy 40 MB takes 30 ms."""
 
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
@@ -109,7 +113,7 @@ def encode_siblings(state: Siblings) -> bytes:
         if len(live) == 1:
             return _LONE.pack(_ENTRY_BYTES, actor, counter, 1, len(live[0])) + live[0]
     clock: list[bytes] = []
-    values: list[bytes] = []
+    values: list[Encoded] = []
     for actor, (counter, live) in sorted(state.entries.items()):
         clock.append(_CLOCK_ENTRY.pack(actor, counter, len(live)))
         for value in live:
@@ -126,12 +130,13 @@ def decode_siblings(encoded: bytes) -> Siblings:
     """
     if not encoded:
         return EMPTY
+    whole = encoded if len(encoded) < VIEWED_BYTES_MIN else memoryview(encoded)
     value_bytes = len(encoded) - _LONE_BYTES
     if value_bytes >= 0:
         clock_bytes, actor, counter, live, size = _LONE.unpack_from(encoded)
         is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
         if is_lone and 0 < counter <= _COUNTER_MAX:
-            return Siblings({actor: (counter, (encoded[_LONE_BYTES:],))})
+            return Siblings({actor: (counter, (whole[_LONE_BYTES:],))})
     clock = clock_of(encoded)
     at = _U32_BYTES + len(clock)
     entries: dict[Actor, Entry] = {}
@@ -144,11 +149,11 @@ def decode_siblings(encoded: bytes) -> Siblings:
             if not live:
                 entries[actor] = (counter, ())
                 continue
-            values: list[bytes] = []
+            values: list[Encoded] = []
             for _ in range(live):
                 start = at + _U32_BYTES
                 at = start + _U32.unpack_from(encoded, at)[0]
-                values.append(encoded[start:at])
+                values.append(whole[start:at])
             entries[actor] = (counter, tuple(values))
     except struct.error as error:
         raise CodecError(f"encoded siblings are cut short: {error}") from error
@@ -317,23 +322,34 @@ def encode_value(value: Value) -> bytes:
     return b"".join((_U32.pack(len(packed)), packed, state, value.body))
 
 
-def is_of_level_2(value: bytes) -> bool:
+def is_of_level_2(value: Encoded) -> bool:
     """Whether an encoded value expires, is a touch, or has the state of a data type."""
     return len(value) > _U32_BYTES and value[_U32_BYTES] == _LONG
 
 
-def is_tombstone(value: bytes) -> bool:
+def is_tombstone(value: Encoded) -> bool:
     """Whether a valid encoded value is a tombstone. Decodes nothing."""
     head_bytes: int = _length_at(value)[0]
     return value[_U32_BYTES + head_bytes - 1] == _TRUE
 
 
-def decode_value(data: bytes) -> Value:
+def split_value(data: Encoded) -> tuple[bytes, memoryview]:
+    """An encoded value without its body, and a view of the body. Raises as `decode_value`."""
+    view = memoryview(data)
+    head_end = _U32_BYTES + int.from_bytes(view[:_U32_BYTES])
+    body_start = head_end + _decode_head(bytes(view[_U32_BYTES:head_end]))[-2]
+    return bytes(view[:body_start]), view[body_start:]
+
+
+def decode_value(data: Encoded) -> Value:
     """The inverse of `encode_value`.
 
     Raises:
         CodecError: not an encoded value.
     """
+    if not isinstance(data, bytes):
+        rest, body = split_value(data)
+        return replace(decode_value(rest), body=bytes(body))
     try:
         head_end = _U32_BYTES + _length_at(data)[0]
     except struct.error as error:

@@ -41,7 +41,10 @@ class Heads(dict[Actor, int]):
     __slots__ = ()
 
 
-Entry = tuple[int, tuple[bytes, ...]]
+Encoded = bytes | memoryview
+"""An encoded value. A large one is a view of the encoded state that it came in, and not a copy."""
+
+Entry = tuple[int, tuple[Encoded, ...]]
 """The entry of one actor: the counter of the last dot seen, and the live values, newest first."""
 
 _UNSEEN: Entry = (0, ())
@@ -96,7 +99,7 @@ class Siblings(Struct, frozen=True, gc=False):  # made five times as fast as a f
             entries={a: (counter, counter - len(v)) for a, (counter, v) in self.entries.items()}
         )
 
-    def dots(self) -> list[tuple[Dot, bytes]]:
+    def dots(self) -> list[tuple[Dot, Encoded]]:
         """The live values with their dots, ordered by actor, then newest first."""
         return [
             (Dot(actor, counter - age), value)

@@ -207,7 +207,7 @@ class Elasticity:
             if self._founding_tries == FOUNDING_TRIES + 1:
                 log.warning(
                     "a cluster with machines or gateways is not founded before all its nodes know"
-                    " level 2, and one has a weight above 0"
+                    " level 2, one has a weight above 0, and a second seed answers"
                 )
             return
         deal = partial(founded, members, view.ring.partitions, view.n_vals.now, born_ms)

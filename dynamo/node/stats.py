@@ -256,8 +256,8 @@ class Stats:
             ),
         ]
 
-    def answered(self, state: Siblings) -> None:
-        """Count the siblings of a read, and their size."""
+    def answered(self, state: Siblings) -> int:
+        """Count the siblings of a read, and their size, which it returns."""
         count = size_bytes = 0
         for _, values in state.entries.values():
             for value in values:
@@ -266,6 +266,7 @@ class Stats:
         self._siblings.add(count)
         if count:
             self._object_bytes.add(size_bytes)
+        return size_bytes
 
     def recent_counts(self) -> dict[str, int]:
         """Requests in the last minute, for `/stats` only, as Prometheus computes rates itself."""

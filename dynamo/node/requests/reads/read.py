@@ -60,12 +60,13 @@ class ReadReport:
     Attributes:
         primaries: number of primaries that had answered. Without any, the read knows only what was
             written while the primaries could not be reached.
+        size_bytes: of the values that it found.
     """
 
-    __slots__ = ("primaries",)
+    __slots__ = ("primaries", "size_bytes")
 
     def __init__(self) -> None:
-        self.primaries = 0
+        self.primaries = self.size_bytes = 0
 
 
 class Read:

@@ -122,9 +122,9 @@ class Reader:
             if (failure or took_s >= SLOW_S) and observers.allows(failure):
                 account = None if read is None else read.account
                 observers.report(notable(key, "get", took_s, failure, account))
+        size_bytes = stats.answered(state)
         if report is not None:
-            report.primaries = read.primaries()
-        stats.answered(state)
+            report.primaries, report.size_bytes = read.primaries(), size_bytes
         return state
 
     async def get_many(
