@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from dynamo.client.client import Client
 from dynamo.client.listing import Listing
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
@@ -24,8 +25,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 
 KEYS = sized(12_500, thorough=50_000)
 NAME_BYTES = 8_000_000 // KEYS
-CONNECTIONS = 96
-AT_ONCE = 20
 
 IN_THE_MIDDLE = KEYS // 10
 """So many keys are read before something happens; the buffers in between hold few more."""
@@ -39,50 +38,8 @@ def name_of(number: int) -> str:
 
 
 async def store(urls: Sequence[str]) -> None:
-    """Store all keys, many requests in one segment: the quickest way there is over HTTP."""
-    await asyncio.gather(
-        *(
-            _store(urls[lane % len(urls)], range(lane, KEYS, CONNECTIONS))
-            for lane in range(CONNECTIONS)
-        )
-    )
-
-
-async def _store(url: str, numbers: Sequence[int]) -> None:
-    reader, writer = await asyncio.open_connection(urlsplit(url).hostname, urlsplit(url).port)
-    try:
-        for start in range(0, len(numbers), AT_ONCE):
-            left = list(numbers[start : start + AT_ONCE])
-            while left:
-                left = await _refused(reader, writer, left)
-                if left:
-                    await asyncio.sleep(0.5)  # as `Retry-After` asks, or nearly
-    finally:
-        writer.close()
-
-
-async def _refused(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, numbers: Sequence[int]
-) -> list[int]:
-    """Store some keys; which of them the node had too much to do for."""
-    writer.write(b"".join(map(_put, numbers)))
-    refused = []
-    for number in numbers:
-        head = await reader.readuntil(b"\r\n\r\n")
-        if not head.startswith(b"HTTP/1.1 204"):
-            assert head.startswith(b"HTTP/1.1 503"), head
-            [size] = re.findall(rb"Content-Length: (\d+)", head)
-            await reader.readexactly(int(size))
-            refused.append(number)
-    return refused
-
-
-def _put(number: int) -> bytes:
-    key = name_of(number).replace("/", "%2F")
-    return (
-        f"PUT /buckets/b/keys/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\n"
-        f"Content-Length: 5\r\n\r\nvalue"
-    ).encode()
+    async with Client(urls, timeout_s=60) as client:
+        await client.bucket("b").put_many({name_of(number): b"value" for number in range(KEYS)})
 
 
 class Stream:

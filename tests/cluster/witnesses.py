@@ -9,10 +9,13 @@ from typing import NamedTuple
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from tests.cluster.harness import eventually
+from tests.search import sized
 
 CLIENTS = 4
 
 _AT_ONCE = 32
+_PAUSE_S = sized(0.02, thorough=0)
+"""Without it the clients take all the CPU, also that of other tests."""
 
 
 class Failure(NamedTuple):
@@ -43,11 +46,22 @@ class Witnesses:
 
     async def write_all(self, urls, **options):
         async with Client(urls, **options) as client:
-            await client.bucket(self._bucket).set_properties({"allow_mult": True})
-        await self._each_key(urls, self._write, **options)
+            bucket = client.bucket(self._bucket)
+            await bucket.set_properties({"allow_mult": True})
+            first = {str(key): b"1" for key in range(len(self._sent))}
+            await bucket.put_many(first, w=2, sloppy_quorum=False)
+        self._sent, self._acknowledged = [1] * len(first), [1] * len(first)
 
     async def read_all(self, urls, **options):
-        await self._each_key(urls, self._read, **options)
+        keys = iter(range(len(self._sent)))
+
+        async def work(bucket):
+            for key in keys:
+                await self._read(bucket, key)
+
+        async with Client(urls, **options) as client, asyncio.TaskGroup() as group:
+            for _ in range(_AT_ONCE):
+                group.create_task(work(client.bucket(self._bucket)))
 
     @asynccontextmanager
     async def asking(self, urls, **options):
@@ -66,17 +80,6 @@ class Witnesses:
         wanted = self.answered + requests
         await eventually(lambda: self.answered >= wanted, within_s=60, what="clients are answered")
 
-    async def _each_key(self, urls, do, **options):
-        keys = iter(range(len(self._sent)))
-
-        async def work(bucket):
-            for key in keys:
-                await do(bucket, key)
-
-        async with Client(urls, **options) as client, asyncio.TaskGroup() as group:
-            for _ in range(_AT_ONCE):
-                group.create_task(work(client.bucket(self._bucket)))
-
     async def _ask(self, client, number):
         rng, own = Random(number), range(number, len(self._sent), CLIENTS)
         async with client:
@@ -91,6 +94,7 @@ class Witnesses:
                         await self._write(bucket, key, context)
                 except DynamoError as error:
                     self.failures.append(Failure(sent_s, time.monotonic(), error))
+                await asyncio.sleep(_PAUSE_S)
 
     async def _read(self, bucket, key):
         found = await bucket.get(str(key), r=2, sloppy_quorum=False)
@@ -100,7 +104,7 @@ class Witnesses:
             self.wrong.append(f"key {key} shows {shown} after {self._acknowledged[key]}")
         return found.context
 
-    async def _write(self, bucket, key, context=None):
+    async def _write(self, bucket, key, context):
         self._sent[key] += 1
         body = b"%d" % self._sent[key]
         await bucket.put(str(key), body, context=context, w=2, sloppy_quorum=False)
