@@ -97,6 +97,7 @@ _decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
 ).decode
 _TRUE = 0xC3  # True in msgpack
 _length_at = _U32.unpack_from
+_entry_at = _CLOCK_ENTRY.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
 """Reads the length of a value and the length of its head."""
 
@@ -162,21 +163,19 @@ def decode_siblings(encoded: bytes) -> Siblings:
     return Siblings(entries=entries)
 
 
-def clock_of(encoded: bytes | memoryview) -> bytes:
+def clock_of(encoded: bytes) -> bytes:
     """The encoded clock of encoded siblings; equal states have equal clocks.
 
     Raises:
         CodecError: too short to be encoded siblings.
     """
-    length = len(encoded)
-    if length > _U32_BYTES:
-        end = _U32_BYTES + _length_at(encoded)[0]
-        if _U32_BYTES < end <= length:
-            clock = encoded[_U32_BYTES:end]
-            return clock if type(clock) is bytes else bytes(clock)
-    elif not length:
+    if len(encoded) > _U32_BYTES:
+        end: int = _U32_BYTES + _length_at(encoded)[0]
+        if _U32_BYTES < end <= len(encoded):
+            return encoded[_U32_BYTES:end]
+    elif not encoded:
         return b""
-    raise CodecError(f"not encoded siblings: {bytes(encoded[:32])!r}")
+    raise CodecError(f"not encoded siblings: {encoded[:32]!r}")
 
 
 def decode_clock(clock: bytes) -> Clock:
@@ -205,21 +204,24 @@ def supersedes(newer: bytes, held: bytes) -> bool:
     """
     is_ahead, values = False, 0
     try:
-        end: int = _U32.size + _length_at(held)[0]
-        for at in range(_U32.size, end, _CLOCK_ENTRY.size):
-            actor, counter, live = _CLOCK_ENTRY.unpack_from(newer, at)
-            known, seen, was_live = _CLOCK_ENTRY.unpack_from(held, at)
+        (clock_bytes,) = _length_at(held)
+        at, end = _U32_BYTES, _U32_BYTES + clock_bytes
+        while at < end:
+            actor, counter, live = _entry_at(newer, at)
+            known, seen, was_live = _entry_at(held, at)
             if actor != known or not seen <= counter <= _COUNTER_MAX:
                 return False
             if counter - live < seen - was_live:
                 return False
             is_ahead = is_ahead or counter != seen or live != was_live
             values += live
-        for _ in range(values):
-            end += _U32.size + _length_at(newer, end)[0]
+            at += _ENTRY_BYTES
+        while values:
+            at += _U32_BYTES + _length_at(newer, at)[0]
+            values -= 1
     except struct.error:
         return False
-    return is_ahead and end == len(newer) and _length_at(newer) == _length_at(held)
+    return is_ahead and at == len(newer) and _length_at(newer) == (clock_bytes,)
 
 
 def written_death_ms(encoded: bytes) -> int | None:

@@ -29,7 +29,7 @@ from array import array
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from mmh3 import hash64
+from mmh3 import mmh3_x64_128_utupledigest as hash_halves
 
 ROOT = 1
 
@@ -46,15 +46,13 @@ _DIGEST_BITS = 64
 
 def position_of(key: bytes) -> int:
     """The position of an encoded key in its tree. The ring uses other bits of the hash."""
-    position: int = hash64(key, signed=False)[1] & 0xFFFFFFFF
-    return position
+    return hash_halves(key)[1] & 0xFFFFFFFF
 
 
 def digest_of(key: bytes, clock: bytes) -> int:
     """The digest of an encoded key with this clock; never 0, which means "no key"."""
     # The length as seed marks where the key ends and the clock begins.
-    digest: int = hash64(key + clock, len(key), signed=False)[1]
-    return digest or 1
+    return hash_halves(key + clock, len(key))[1] or 1
 
 
 def leaves_of(partitions: int) -> int:

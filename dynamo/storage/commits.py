@@ -7,14 +7,17 @@ load one flush serves hundreds of writes, and without load a write waits for no 
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 
 import msgspec
 
 from dynamo.errors import Overloaded, StorageError
-from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Put, Table
+from dynamo.storage.engine import KEY_BYTES_MAX, Batch, CommitCounts, OnCommit, Table
 
 _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
+
+_KEY, _VALUE = attrgetter("key"), attrgetter("value")
 
 
 def has_room(queued_bytes: int, size: int, bytes_max: int) -> bool:
@@ -29,7 +32,7 @@ def has_room(queued_bytes: int, size: int, bytes_max: int) -> bool:
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
     """By how much a batch enlarges the data that `get` reads. `META` is no data."""
     return sum(
-        (len(one.value) if isinstance(one, Put) else 0) - len(get(one.table, one.key) or b"")
+        len(one.value or b"") - len(get(one.table, one.key) or b"")
         for one in batch
         if one.table is not Table.META
     )
@@ -73,11 +76,11 @@ class CommitQueue:
         Raises:
             Overloaded: there is no room for it.
         """
-        size = _OPERATION_BYTES * len(batch)
-        for operation in batch:
-            key_bytes = len(operation.key)
-            assert 0 < key_bytes <= KEY_BYTES_MAX, operation.key
-            size += key_bytes + len(operation.value) if type(operation) is Put else key_bytes
+        key_sizes = [*map(len, map(_KEY, batch))]
+        assert all(key_sizes), "a key is empty"
+        assert max(key_sizes, default=0) <= KEY_BYTES_MAX, "a key is too long"
+        size = _OPERATION_BYTES * len(batch) + sum(key_sizes)
+        size += sum(map(len, filter(None, map(_VALUE, batch))))
         if not has_room(self.queued_bytes, size, self._bytes_max):
             raise Overloaded(
                 f"{self.queued_bytes} bytes wait for the disk, the most is {self._bytes_max}"

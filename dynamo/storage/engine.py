@@ -6,7 +6,7 @@ nothing but what this file promises.
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import ClassVar, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -41,6 +41,7 @@ class Delete(msgspec.Struct, tag="D", array_like=True, frozen=True, gc=False):
 
     table: Table
     key: bytes
+    value: ClassVar[None] = None
 
 
 Operation = Put | Delete

@@ -184,6 +184,8 @@ class TombstoneStore(KeyList):
                 continue
             at_ms = death_ms(after) if after else None
             was_ms = death_ms(change.before) if change.before else None
+            if after and at_ms is None and was_ms is None:
+                continue
             left = None if was_ms is None else self.expiring if was_ms else self
             entered: KeyList | None = None
             if at_ms is not None:

@@ -154,6 +154,10 @@ class Trees:
         """The trees of a partition by n, without those that have no keys; None if not loaded."""
         return self._loaded.get(partition)
 
+    def of_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
+        """The tree of each partition for one n; None if it has no keys, or is not loaded."""
+        return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
+
     def keys(self) -> int | None:
         """How many keys there are, deleted ones included; None until all trees are loaded."""
         return sum(self._keys) if len(self._loaded) == self._partitions else None

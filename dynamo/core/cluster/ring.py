@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from mmh3 import hash64
+from mmh3 import mmh3_x64_128_utupledigest as hash_halves
 from msgspec import Struct
 
 from dynamo.core.cluster.placement import Placement, Replicas
@@ -134,6 +135,7 @@ class Ring:
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
         self._lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
         self._shared: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
+        self._served: dict[tuple[NodeId, int], frozenset[int]] = {}
         self._staying: list[NodeId] = []
         self.nodes: tuple[NodeId, ...] = ()
         if placement is not None:
@@ -143,7 +145,7 @@ class Ring:
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
-        return hash64(encoded_key, signed=False)[0] >> self._hash_shift
+        return hash_halves(encoded_key)[0] >> self._hash_shift
 
     def changed(self, partition: int) -> int:
         """The epoch in which the replica sets of a partition changed last; 0 without any."""
@@ -181,6 +183,16 @@ class Ring:
             for node in nodes[:n]:
                 loads[node] += 1
         return loads
+
+    def served(self, node: NodeId, n: int) -> frozenset[int]:
+        """The partitions of which a node is a primary, or is becoming one."""
+        if (node, n) not in self._served:
+            self._served[node, n] = frozenset(
+                partition
+                for partition in range(self.partitions)
+                if node in self.preference_list(partition, n).primaries
+            )
+        return self._served[node, n]
 
     def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
         """The partitions that `node` serves together with each other node, in order."""
@@ -240,7 +252,7 @@ def ring_of(placement: Placement) -> Ring:
 
 def hash_of(encoded_key: bytes) -> int:
     """The 64 bits of which `Ring.partition_of` takes the first."""
-    return hash64(encoded_key, signed=False)[0]
+    return hash_halves(encoded_key)[0]
 
 
 def check_partitions(partitions: int) -> None:

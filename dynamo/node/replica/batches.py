@@ -42,11 +42,10 @@ class BatchAnswers(Part):
             BadRequest: the batch is malformed.
         """
         _check(request.keys, request.version_only)
-        own_copy, room_bytes = self._replica.own_copy, self._reply_bytes_max
+        room_bytes = self._reply_bytes_max
         found: list[bytes] = []
         skipped = []
-        for key, version_only in zip(request.keys, request.version_only, strict=True):
-            data = own_copy(key, version_only)
+        for data in self._replica.own_copies(request.keys, request.version_only):
             if data is None or len(data) > room_bytes:
                 skipped.append(len(found))
                 data = b""

@@ -5,7 +5,9 @@ by the callback of a commit, without tasks, which keeps a replica cheap.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import repeat
 
 from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
@@ -165,6 +167,13 @@ class Replica(Part):
             return self._held(key, None, version_only)
         except StorageError:
             return None
+
+    def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
+        """`own_copy` for each key. What holds for all of them is checked once."""
+        if not self.fetcher.is_needed and (self._refill is None or self._refill.is_over):
+            with suppress(StorageError):
+                return [*map(self._held, keys, repeat(None), version_only)]
+        return [*map(self.own_copy, keys, version_only)]
 
     def _held(self, key: bytes, hint_for: NodeId | None, version_only: bool) -> bytes:
         self._counters.vnode_gets += 1

@@ -6,7 +6,9 @@ and then the keys below these leaves with their digests. Both sides are asked in
 node can compare itself with another node, or two other nodes with each other.
 """
 
+from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
@@ -66,7 +68,8 @@ class TreeAnswers(Part):
             BadRequest: the request is not valid.
         """
         partitions = self._partitions(request)
-        absent = [p for p in partitions if not self._is_comparable(p, request.n)]
+        comparable = self._view.ring.served(self._view.me, request.n) - {*self._trees.unloaded()}
+        absent = [] if comparable.issuperset(partitions) else sorted({*partitions} - comparable)
         digests = []
         if not absent:
             tree = self._tree(partitions, request.n)
@@ -100,22 +103,17 @@ class TreeAnswers(Part):
         """The partitions of which this node and a peer are primaries, in order."""
         return [*self._view.ring.shared(self._view.me, n).get(peer, ())]
 
-    def _is_comparable(self, partition: int, n: int) -> bool:
-        primaries = self._view.ring.preference_list(partition, n).primaries
-        return self._view.me in primaries and self._trees.trees_of(partition) is not None
-
-    def _partitions(self, request: ReadTrees | ListTreeKeys) -> list[int]:
+    def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
         partitions, bits = self._view.ring.partitions, request.partitions
         if not 0 < request.n <= N_MAX:
             raise BadRequest(f"no key has {request.n} replicas")
         if len(bits) != (partitions + 7) // 8:
             raise BadRequest(f"{len(bits)} bytes for a bit of each of {partitions} partitions")
-        return [p for p in partitions_of(bits) if p < partitions]
+        named = partitions_of(bits)
+        return named[: bisect_left(named, partitions)]
 
     def _tree(self, partitions: Sequence[int], n: int) -> SharedTree:
-        loaded = [self._trees.trees_of(partition) or {} for partition in partitions]
-        leaves = leaves_of(self._view.ring.partitions)
-        return SharedTree([trees.get(n) for trees in loaded], leaves)
+        return SharedTree(self._trees.of_n(partitions, n), leaves_of(self._view.ring.partitions))
 
 
 class _Page:
@@ -214,6 +212,7 @@ class Comparison:
         self._sides = (ours, theirs)
         self._n = n
         self._partitions_in_all = partitions_in_all
+        self._bits = bits_of(partitions, partitions_in_all)
         self._place = place
         self._turn = turn
         self._admit = admit
@@ -245,10 +244,6 @@ class Comparison:
     def _nodes(self) -> int:
         return SharedTree([None] * len(self.partitions), leaves_of(self._partitions_in_all)).nodes
 
-    @property
-    def _bits(self) -> bytes:
-        return bits_of(self.partitions, self._partitions_in_all)
-
     async def _roots(self) -> tuple[list[int], list[int]]:
         """The roots of both sides, over the partitions that both can compare."""
         for _ in range(_TRIES):
@@ -258,6 +253,7 @@ class Comparison:
             if not absent:
                 return ours.digests, theirs.digests
             self.partitions = [p for p in self.partitions if p not in absent]
+            self._bits = bits_of(self.partitions, self._partitions_in_all)
         raise NotReady("the trees are not settled")
 
     async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:
@@ -311,11 +307,12 @@ def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
     return bytes(bits)
 
 
-def partitions_of(bits: bytes) -> list[int]:
+@lru_cache(maxsize=8)  # all requests of one comparison name the same
+def partitions_of(bits: bytes) -> tuple[int, ...]:
     """The partitions whose bits are set, in order."""
-    return [
+    return tuple(
         8 * place + bit for place, byte in enumerate(bits) for bit in range(8) if byte >> bit & 1
-    ]
+    )
 
 
 def checked_digests(reply: Reply, request: ReadTrees) -> TreeDigests:

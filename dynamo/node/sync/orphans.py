@@ -115,9 +115,14 @@ class Orphans(Part):
 
     def found(self) -> list[tuple[int, int]]:
         """Each partition and n with keys of which this node may not be a replica."""
+        ring = self._view.ring
+        if ring.placement is None:
+            return []
+        served = ring.served(self._view.me, min([*self._trees.ns(), ring.placement.n_max]))
         return [
             (partition, n)
-            for partition in range(self._view.ring.partitions)
+            for partition in range(ring.partitions)
+            if partition not in served
             for n in self._ns_in(partition)
             if self._others(partition, n)
         ]

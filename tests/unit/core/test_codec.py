@@ -92,9 +92,6 @@ def test_siblings_survive_their_encoding(state: Siblings) -> None:
     encoded = encode_siblings(state)
     assert decode_siblings(encoded) == state
     assert decode_clock(clock_of(encoded)) == state.clock()
-    of_view = clock_of(memoryview(encoded))
-    assert type(of_view) is bytes
-    assert of_view == clock_of(encoded)
 
 
 @given(contexts, st.sampled_from([dict, Heads]))

@@ -1,9 +1,10 @@
 """A write of a client, and the message that forwards it to another coordinator."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol, TypeVar
+
+from msgspec import Struct
 
 from dynamo.core.codec import decode_context, decode_value, encode_context
 from dynamo.core.ids import decode_key
@@ -32,8 +33,7 @@ class AnyWrite(Protocol[Done_co]):
         ...
 
 
-@dataclass(slots=True)
-class ClientWrite:
+class ClientWrite(Struct):
     """One write of a client.
 
     Attributes:

@@ -9,7 +9,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from dynamo.storage.engine import Batch, Put, Table
+from dynamo.storage.engine import Batch, Table
 
 Row = tuple[bytes, bytes | None]
 """A key and its value; None if it was deleted."""
@@ -91,12 +91,11 @@ class Memtable:
                     self._orders[operation.table].add(key)
                     self.keys += 1
                     size_bytes += len(key)
-                if type(operation) is Put:
-                    values[key] = operation.value
-                    size_bytes += len(operation.value)
-                else:
-                    values[key] = None
+                value = values[key] = operation.value
+                if value is None:
                     self._deletes += 1
+                else:
+                    size_bytes += len(value)
         self.size_bytes = size_bytes
 
     def rows(self, table: Table, start: bytes = b"") -> Iterator[Row]:
