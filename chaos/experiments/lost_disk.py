@@ -144,29 +144,28 @@ class LostDisk(Experiment):
     expect = (little_is_sent,)
 
     def trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        node = Random(seed).choice(NODES)
-        others = [other for other in NODES if other != node]
+        asked = Random(seed).choice(NODES)
         return tuple(
             TrialPlan(
                 name=name,
                 title=title,
                 modes=(QUORUM,),
-                clients=crew({"others": others}),
+                clients=crew({"others": [asked]}, each=4),
                 expected_s=24,
                 convergence_s_max=60.0,
                 node={"hinted_handoff": False, "hint_age_s_max": 1.0, "read_repair": False},
-                parameters={"node": node},
+                parameters={"asked": asked},
             )
             for name, title in ((WIPED, "its disk is empty"), (BEHIND, f"it missed {FEW} writes"))
         )
 
     async def perform(self, stage: Stage) -> None:
-        node, archive = str(stage.plan.parameters["node"]), Archive(QUORUM, keys=KEYS)
+        asked, archive = str(stage.plan.parameters["asked"]), Archive(QUORUM, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
-        if stage.plan.name == WIPED:
-            # One with the last partition, which a loop that ends too early leaves out.
-            node = stage.rng.choice((await stage.lab.observer.replicas(node))[-1])
+        # One with the last partition, which a loop that ends too early leaves out.
+        last = (await stage.lab.observer.replicas(asked))[-1]
+        node = stage.rng.choice([one for one in last if one != asked])
         if not await until(lambda: stage.lab.observer.all_equal(nodes), within_s=EQUAL_S_MAX):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
         stage.mark("warm")
@@ -176,7 +175,8 @@ class LostDisk(Experiment):
                 await stage.wipe(node)
             else:
                 primaries = {where.key: where.primaries for where in stage.placements.values()}
-                missed = [key for key in archive.keys if node in primaries[key]]
-                [client, *_] = stage.clients.values()
-                await archive.replace(client, stage.rng.sample(missed, FEW), stage.rng)
+                its = [key for key in archive.keys if node in primaries[key]]
+                first, *between, final = sorted(its, key=archive.hash_of)
+                missed = [first, final, *stage.rng.sample(between, FEW - 2)]
+                await archive.replace(next(iter(stage.clients.values())), missed, stage.rng)
             await stage.last(SEEN_S, f"{node} is away")

@@ -11,6 +11,7 @@ from typing import Final
 from chaos.checkers.support.messages import Breach, ruled
 from chaos.experiments.experiment import Experiment, each_trial
 from chaos.model.findings import Figure, Findings, RuleOutcome
+from chaos.model.links import Link, Stream, latency
 from chaos.model.modes import Mode
 from chaos.model.recording import Trial
 from chaos.trial.plan import NODES, TrialPlan, in_each
@@ -22,6 +23,7 @@ MODES: Final = (Mode(r=2, w=2, sloppy=False), Mode(r=2, w=2, sloppy=True))
 
 WATCHED_S: Final = 5.0
 _LOOK_S: Final = 0.05
+_LATE: Final = (latency(Stream.UPSTREAM, 500),)
 
 BACK: Final = "nodes that take the removed node for a member"
 FORGOT: Final = "times that a node had known of the removal, and did no more"
@@ -67,7 +69,8 @@ class RemovedNode(Experiment):
     )
     faults = (
         "A node is killed. Meanwhile another is lost for good, with its disk, and an operator"
-        " removes it from the cluster. Then the first comes back with all that it knew."
+        " removes it from the cluster. Then the first comes back with all that it knew, and is"
+        " heard before it hears: requests to it take half a second."
     )
     must_hold = (
         "No node lists the removed one as a member; nothing acknowledged is lost, siblings are"
@@ -91,7 +94,9 @@ class RemovedNode(Experiment):
         traffics = [Traffic(workload=flow.make(), rate_hz=flow.rate_hz) for flow in stage.plan.load]
         async with stage.load(*traffics):
             await stage.last(stage.plan.calm_s, "all is well")
-            async with stage.killed(away):
+            # Otherwise a request might tell it of the removal before it has gossiped.
+            late = {Link(node, away): _LATE for node in NODES if node not in (away, gone)}
+            async with stage.toxic("latency", late, f"late requests to {away}"), stage.killed(away):
                 await stage.lose(gone)
                 await stage.noticed()
                 await stage.remove(gone)

@@ -10,8 +10,6 @@ from chaos.access.clients import LabClient
 from chaos.model.modes import Mode
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.workload import in_turn
-from dynamo.core.cluster.ring import Ring
-from dynamo.core.ids import Key, encode_key
 
 LISTED: Final = Mode(r=2, w=2, sloppy=False)
 """The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
@@ -38,9 +36,8 @@ class LongLists(Lists):
 
     def __init__(self, mode: Mode, *, keys: int, partitions: int) -> None:
         super().__init__(mode, keys=0, name="long-lists")
-        ring, bucket = Ring(partitions), (mode.bucket_type.encode(), self.bucket.encode())
         names = (f"k{number}" for number in count())
-        first = (k for k in names if ring.partition_of(encode_key(Key(*bucket, k.encode()))) == 0)
+        first = (k for k in names if self.hash_of(k) < 2**64 // partitions)
         self.keys = tuple(islice(first, keys))
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:

@@ -16,6 +16,8 @@ from chaos.access.observer import Place
 from chaos.errors import ClusterError
 from chaos.model.modes import Mode
 from chaos.model.recording import Outcome
+from dynamo.core.cluster.ring import hash_of
+from dynamo.core.ids import Key, encode_key
 
 PRELOAD: Final = "preload"
 """The note of operations that put objects in place before anything is broken."""
@@ -53,6 +55,11 @@ class Workload(ABC):
     def objects(self) -> tuple[Place, ...]:
         """Bucket type, bucket and key of each of its objects."""
         return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
+
+    def hash_of(self, key: str) -> int:
+        """Where a key is on the ring."""
+        names = self.mode.bucket_type, self.bucket, key
+        return hash_of(encode_key(Key(*map(str.encode, names))))
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:  # noqa: B027 - few need it
         """Write the initial data with these clients. Raises `ClusterError` if that fails."""

@@ -164,9 +164,9 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
     def wrong(right: Wrong) -> Wrong:
         def init(holdings: Stores, view: ClusterView, *args: Any, **options: Any) -> None:
             right(holdings, view, *args, **options)
-            always = Random(f"the actor of {view.me}")
+            always = Random(f"the actor of {view.me}").randbytes(ACTOR_BYTES)
             minter = holdings.objects._minter
-            minter._draw = lambda: always.randbytes(ACTOR_BYTES)
+            minter._draw = lambda: always
             minter.renew()
 
         return init
@@ -193,7 +193,7 @@ def forgets_tombstones_early() -> Iterator[None]:
     def wrong(_: Wrong) -> Wrong:
         async def step(it: Tombstones) -> None:
             for partition in it._store.partitions():
-                for key, _ in it._store.page(partition, b"", 1000)[0]:
+                for key, *_ in it._store.page(partition, b"", 1000)[0]:
                     state = it._objects.newest(key)
                     if state is not None and is_dead(state, 0):
                         it._objects.forget(key, state, lambda error: None)
