@@ -26,6 +26,7 @@ METADATA_ENTRIES_MAX: Final = 900
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 BINARY_TYPE: Final = "application/octet-stream"
+_USUAL_TYPES: Final = frozenset({TEXT_TYPE, BINARY_TYPE, "application/json"})
 
 _NOT_IN_HEADERS: Final = r"\x00-\x08\x0a-\x1f\x7f\ud800-\udc7f\udd00-\udfff"
 _HEADER_TEXT: Final = re.compile(f"[^{_NOT_IN_HEADERS}]*")
@@ -187,6 +188,10 @@ def check_metadata(value: Value) -> None:
     Raises:
         BadRequest: it could not.
     """
+    if value.content_type in _USUAL_TYPES and not (
+        value.content_encoding or value.meta or value.indexes or value.links
+    ):
+        return
     if not _MEDIA_TYPE.fullmatch(value.content_type):
         raise BadRequest(f"content_type must be like text/plain, got {value.content_type!r:.80}")
     texts = value.content_type + value.content_encoding

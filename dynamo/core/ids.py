@@ -137,13 +137,12 @@ def decode_key(data: bytes) -> Key:
     Raises:
         CodecError: `data` is no encoded key.
     """
-    try:
-        type_end = 1 + data[0]
-        bucket_start = type_end + 2
-        bucket_end = bucket_start + int.from_bytes(data[type_end:bucket_start], "big")
-        key = Key(data[1:type_end], data[bucket_start:bucket_end], data[bucket_end:])
-        if encode_key(key) == data:
-            return key
-    except (IndexError, BadRequest):
-        pass
-    raise CodecError(f"not an encoded key: {data[:32]!r}")
+    type_end = 1 + data[0] if data else 0
+    bucket_end = type_end + 2 + int.from_bytes(data[type_end : type_end + 2], "big")
+    if not (
+        1 < type_end <= 1 + BUCKET_TYPE_BYTES_MAX
+        and 0 < bucket_end - type_end - 2 <= BUCKET_BYTES_MAX
+        and 0 < len(data) - bucket_end <= KEY_BYTES_MAX
+    ):
+        raise CodecError(f"not an encoded key: {data[:32]!r}")
+    return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])

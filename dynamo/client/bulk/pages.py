@@ -8,8 +8,9 @@ since each would wait for its timeout.
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar
 
+from msgspec import Struct
 from msgspec.json import Decoder
 
 from dynamo.client.answers import Answer, expect, failure, require_route
@@ -30,7 +31,7 @@ _Given = TypeVar("_Given")
 _Done = TypeVar("_Done")
 
 
-class Entry(NamedTuple, Generic[_Given]):
+class Entry(Struct, Generic[_Given], frozen=True):
     """One key: its place among the caller's, what the caller gave, its name, and its JSON."""
 
     place: int

@@ -26,8 +26,8 @@ from dynamo.errors import DynamoError
 
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 2**20
-PAGES_AT_ONCE: Final = 3
-"""Their keys take about a third of a node's default `requests_in_flight_max`."""
+PAGES_AT_ONCE: Final = 4
+"""Their keys take about half of a node's default `requests_in_flight_max`."""
 
 _NOTHING_SEEN: Final = Context(encode_context({}))
 

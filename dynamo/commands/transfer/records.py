@@ -48,7 +48,7 @@ class Layout(NamedTuple):
     value: str | None
 
 
-class Sibling(NamedTuple):
+class Sibling(msgspec.Struct, frozen=True):
     """A value to import, or a tombstone. It expires by at most one of the two times."""
 
     value: Value
@@ -56,7 +56,7 @@ class Sibling(NamedTuple):
     ttl_s: float | None = None
 
 
-class Entry(NamedTuple):
+class Entry(msgspec.Struct, frozen=True):
     """All that a file has for a key, from this line on."""
 
     line: int
