@@ -172,10 +172,6 @@ class ObjectStore(ObjectReader):
         merged = ours.merge(theirs)
         return held if merged is ours else encode_siblings(merged)
 
-    def write(self, key: bytes, update: Update, on_done: OnCommit) -> bytes:
-        """`write_page` for one key."""
-        return self.write_page(((key, update),), on_done)[0]
-
     def write_page(self, writes: Iterable[tuple[bytes, Update]], on_done: OnCommit) -> list[bytes]:
         """Coordinate writes of keys: mint their dots, and store the new states.
 

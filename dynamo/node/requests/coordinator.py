@@ -5,7 +5,7 @@ key (`writes/writer.py`). Requests for many keys go in pages (`reads/read_pages.
 `writes/write_pages.py`); what a page leaves is made alone.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from dynamo.core.codec import decode_clock, decode_value, encode_siblings, encode_value
@@ -91,7 +91,7 @@ class Coordinator:
         )
         self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
 
-    def put(
+    async def put(
         self,
         key: Key,
         value: Value,
@@ -103,7 +103,7 @@ class Coordinator:
         return_state: bool = False,
         trace: Trace | None = None,
         session: Session | None = None,
-    ) -> Coroutine[None, None, Written]:
+    ) -> Written:
         """Store `value`, which replaces the values that `context` covers.
 
         A forwarded write with a trace returns when its receipt is complete. This can be long after
@@ -129,9 +129,9 @@ class Coordinator:
         )
         kind: Kind = _kind_of(value) if value.deleted else "put"
         if session is None:
-            return self._counted(key, kind, put, self._writer.write)
+            return await self._counted(key, kind, put, self._writer.write)
         write = partial(write_in_session, self._writer, self._view, session)
-        return self._counted(key, kind, put, write)
+        return await self._counted(key, kind, put, write)
 
     async def put_many(
         self,

@@ -52,7 +52,7 @@ def within(context, text):
 def texts(encoded):
     """The live values of encoded siblings, tombstones too."""
     assert encoded is not None
-    return sorted(live for _, live in decode_siblings(encoded).dots())
+    return sorted(bytes(live) for _, live in decode_siblings(encoded).dots())
 
 
 def objects_read_on_loop(engine):
@@ -112,7 +112,7 @@ class Opened:
 
     async def write(self, key, update):
         told = Told()
-        encoded = self.store.write(key, update, told)
+        encoded = write_one(self.store, key, update, told)
         assert await told.error() is None
         return encoded
 
@@ -127,3 +127,8 @@ class Opened:
         record = self.disk.get(Table.OBJECTS, place)
         assert record is not None
         self.disk.apply(Put(Table.OBJECTS, place, record[:-1] + b"?"))
+
+
+def write_one(store, key, update, on_done):
+    """A page of one write; returns its encoded state."""
+    return store.write_page([(key, update)], on_done)[0]

@@ -20,6 +20,7 @@ from dynamo.storage.engine import Put, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.storage import samples
+from tests.unit.storage.samples import write_one
 
 KEYS = [samples.key(b"1"), samples.key(b"2")]
 
@@ -64,7 +65,7 @@ class ForgetfulNode(RuleBasedStateMachine):
         def update(state, actor, floor):
             return state.write(actor, value, seen.context(), floor)
 
-        encoded = self.on_loop(lambda: self.store.write(key, update, lambda error: None))
+        encoded = self.on_loop(lambda: write_one(self.store, key, update, lambda error: None))
         self.overwritten |= {value for _, value in seen.dots()}
         self.live[key].add(value)
         self.elsewhere[key] = self.elsewhere[key].merge(decode_siblings(encoded))

@@ -22,6 +22,7 @@ from tests.unit.storage.samples import (
     texts,
     value,
     within,
+    write_one,
 )
 
 K = key(b"k")
@@ -34,7 +35,7 @@ LONG = b"k" * 600
 async def test_a_write_is_read_once_it_is_durable():
     opened = Opened()
     told = Told()
-    encoded = opened.store.write(K, blind(b"1"), told)
+    encoded = write_one(opened.store, K, blind(b"1"), told)
     assert texts(encoded) == [value(b"1")]
     assert opened.store.get(K) is None
     assert await told.error() is None
@@ -51,8 +52,8 @@ async def test_what_was_written_is_there_after_a_restart(name):
 async def test_writes_of_a_key_in_one_group_build_on_each_other():
     opened = Opened()
     first, second = Told(), Told()
-    context = decode_siblings(opened.store.write(K, blind(b"1"), first)).context()
-    opened.store.write(K, blind(b"2"), second)
+    context = decode_siblings(write_one(opened.store, K, blind(b"1"), first)).context()
+    write_one(opened.store, K, blind(b"2"), second)
     last = await opened.write(K, within(context, b"3"))
     assert first.is_told
     assert second.is_told
@@ -64,9 +65,9 @@ async def test_a_write_builds_on_the_group_under_way_too():
     opened = Opened()
     first = Told()
     engine = opened.engine
-    opened.store.write(K, blind(b"1"), first)
+    write_one(opened.store, K, blind(b"1"), first)
     assert await first.error() is None
-    opened.store.write(K, blind(b"2"), Told())
+    write_one(opened.store, K, blind(b"2"), Told())
     assert texts(await opened.write(K, blind(b"3"))) == [value(b"1"), value(b"2"), value(b"3")]
     assert engine.queued_bytes == 0
 
@@ -75,7 +76,7 @@ async def test_an_update_that_changes_nothing_is_told_and_not_stored():
     opened = Opened()
     encoded = await opened.write(K, blind(b"1"))
     told = Told()
-    assert opened.store.write(K, lambda siblings, actor, floor: siblings, told) == encoded
+    assert write_one(opened.store, K, lambda siblings, actor, floor: siblings, told) == encoded
     assert opened.engine.queued_bytes == 0
     assert not told.is_told
     assert await told.error() is None
@@ -84,9 +85,9 @@ async def test_an_update_that_changes_nothing_is_told_and_not_stored():
 async def test_a_write_that_is_refused_leaves_nothing_behind():
     opened = Opened(queued_bytes_max=1000)
     told = Told()
-    opened.store.write(K, blind(b"1" * 1000), told)
+    write_one(opened.store, K, blind(b"1" * 1000), told)
     with pytest.raises(Overloaded):
-        opened.store.write(K, blind(b"2"), Told())
+        write_one(opened.store, K, blind(b"2"), Told())
     with pytest.raises(Overloaded):
         opened.store.merge(K, state(A, b"3"), Told())
     assert await told.error() is None
@@ -100,7 +101,7 @@ async def test_a_failing_update_leaves_nothing_behind():
         raise ValueError("too many siblings")
 
     with pytest.raises(ValueError, match="too many siblings"):
-        opened.store.write(K, refuse, Told())
+        write_one(opened.store, K, refuse, Told())
     assert texts(await opened.write(K, blind(b"1"))) == [value(b"1")]
 
 
@@ -108,7 +109,7 @@ async def test_a_failed_write_survives_in_one_that_was_built_on_it():
     opened = Opened()
     opened.engine.fail_next_commit(Fault.FULL)
     first = Told()
-    opened.store.write(K, blind(b"1"), first)
+    write_one(opened.store, K, blind(b"1"), first)
     await opened.write(K, blind(b"2"))
     assert isinstance(await first.error(), CommitFailed)
     assert texts(opened.store.get(K)) == [value(b"1"), value(b"2")]
@@ -119,7 +120,7 @@ async def test_after_a_failed_write_the_state_is_the_durable_one_again():
     durable = await opened.write(K, blind(b"1"))
     opened.engine.fail_next_commit(Fault.FULL)
     failing = Told()
-    opened.store.write(K, blind(b"2"), failing)
+    write_one(opened.store, K, blind(b"2"), failing)
     assert isinstance(await failing.error(), CommitFailed)
     assert opened.store.get(K) == durable
     assert texts(await opened.write(K, blind(b"3"))) == [value(b"1"), value(b"3")]

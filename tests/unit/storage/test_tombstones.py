@@ -17,7 +17,7 @@ from dynamo.storage.engine import Put, Table
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import Tombstone, TombstoneStore
-from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state
+from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state, write_one
 
 K = key(b"k")
 LONG = key(b"k" * 600)
@@ -72,7 +72,8 @@ async def test_a_key_is_listed_from_its_deletion_to_its_next_value_or_its_end(na
     await listed.merge(name, deleted(Actor(b"actor--b")))
     assert listed.listed() == {}, "a sibling is live"
     told = Told()
-    gone = listed.store.write(
+    gone = write_one(
+        listed.store,
         name,
         lambda held, actor, floor: held.write(actor, TOMBSTONE, held.context(), floor),
         told,
@@ -102,7 +103,7 @@ async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
     await listed.merge(K, deleted(A))
     assert listed.list.held == 1
     told = Told()
-    listed.store.write(K, blind(b"new"), told)
+    write_one(listed.store, K, blind(b"new"), told)
     await told.error()
     assert listed.list.held == 0
 
@@ -113,7 +114,8 @@ async def test_a_place_is_told_whenever_no_value_is_left_there(name):
     await listed.merge(name, state(A, b"1"))
     assert listed.gone == []
     told = Told()
-    gone = listed.store.write(
+    gone = write_one(
+        listed.store,
         name,
         lambda held, actor, floor: held.write(actor, TOMBSTONE, held.context(), floor),
         told,
@@ -194,8 +196,8 @@ async def test_an_actor_forgets_its_own_tombstones_and_goes_on():
     listed = Listed()
     actor = await actor_of_a_write(listed)
     told = Told()
-    gone = listed.store.write(
-        K, lambda held, who, floor: held.write(who, TOMBSTONE, {}, floor), told
+    gone = write_one(
+        listed.store, K, lambda held, who, floor: held.write(who, TOMBSTONE, {}, floor), told
     )
     await told.error()
     await listed.forget(K, gone)
@@ -206,7 +208,7 @@ async def actor_of_a_write(listed):
     """Who mints now; the write is of a key that nobody wrote before."""
     told = Told()
     held = listed.disk.scan(Table.OBJECTS, b"", None, 9)
-    written = listed.store.write(key(b"x%d" % len(held)), blind(b"x"), told)
+    written = write_one(listed.store, key(b"x%d" % len(held)), blind(b"x"), told)
     await told.error()
     [actor] = decode_siblings(written).entries
     return actor
@@ -241,7 +243,7 @@ class ListAndObjects(RuleBasedStateMachine):
         def update(held, actor, floor):
             return held.write(actor, value, {} if blindly else held.context(), floor)
 
-        self.on_loop(lambda: self.listed.store.write(key, update, lambda error: None))
+        self.on_loop(lambda: write_one(self.listed.store, key, update, lambda error: None))
 
     @rule(key=some_key)
     def forget(self, key):

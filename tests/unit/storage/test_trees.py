@@ -15,7 +15,7 @@ from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
 from tests.search import sized
-from tests.unit.storage.samples import A, B, Told, blind, key, state
+from tests.unit.storage.samples import A, B, Told, blind, key, state, write_one
 
 PARTITION = 7
 KEYS = [key(b"k%d" % number) for number in range(12)]
@@ -116,10 +116,10 @@ async def test_a_write_that_is_refused_leaves_the_tree_as_it_was():
     opened = Opened(queued_bytes_max=2000)
     await opened.load()
     told = Told()
-    opened.store.write(KEYS[0], blind(b"1" * 1000), told)
+    write_one(opened.store, KEYS[0], blind(b"1" * 1000), told)
     before = opened.root
     with pytest.raises(Overloaded):
-        opened.store.write(KEYS[1], blind(b"2" * 1000), Told())
+        write_one(opened.store, KEYS[1], blind(b"2" * 1000), Told())
     assert opened.root == before
     assert await told.error() is None
     assert opened.root == opened.by_objects()
@@ -182,7 +182,7 @@ actions = st.one_of(
 def test_a_tree_loaded_with_writes_going_on_is_the_one_of_the_objects(before, meanwhile):
     async def act(opened, what, on):
         if what == "write" and isinstance(on, bytes):
-            opened.store.write(on, blind(b"x"), lambda error: None)
+            write_one(opened.store, on, blind(b"x"), lambda error: None)
         elif what == "forget" and isinstance(on, bytes):
             if (newest := opened.store.newest(on)) is not None:
                 opened.store.forget(on, newest, lambda error: None)

@@ -25,7 +25,7 @@ from dynamo.storage.trees import Trees
 from tests.search import sized
 from tests.simulation.support.loop import simulate
 from tests.simulation.support.world import until
-from tests.unit.storage.samples import A, Told, blind, key, objects_read_on_loop, state
+from tests.unit.storage.samples import A, Told, blind, key, objects_read_on_loop, state, write_one
 
 PARTITIONS = 4
 KEYS = [key(b"k%d" % number, bucket) for bucket in (b"three", b"two") for number in range(8)]
@@ -183,7 +183,7 @@ async def act(kept: Kept, action: tuple[str, bytes | None], turn: int) -> None:
     elif name is None:
         raise AssertionError(what)
     elif what == "write":
-        kept.store.write(name, blind(b"%d" % turn), lambda error: None)
+        write_one(kept.store, name, blind(b"%d" % turn), lambda error: None)
     elif what == "merge":
         kept.store.merge(name, state(A, *[b"x"] * (1 + turn)), lambda error: None)
     elif what == "forget":
