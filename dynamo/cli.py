@@ -150,7 +150,8 @@ def main() -> None:
     type=click.IntRange(1, 65535),
     default=8098,
     show_default=True,
-    help="Node i (from 1) serves HTTP on this port + i - 1, and its peers on this port + 999 + i.",
+    help="The HTTP port of n1; the other nodes take the next ones. Each node serves its peers 1000"
+    " ports higher, and Redis clients 2000.",
 )
 @click.option(
     "--data-dir",

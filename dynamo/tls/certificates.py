@@ -135,7 +135,7 @@ class Certificates:
         if (uri := uri_in(shown)) != self._uri:
             raise ConfigError(
                 f"[node] certs_dir: {own} is of {uri or 'no node'}, but this node is {self._uri};"
-                f" {_RENEW}"
+                f" copy its own folder there. {_RENEW}"
             )
         ends = [str(one["notAfter"]) for one in (shown, *to_peers.get_ca_certs())]
         expires_at_s = min(map(ssl.cert_time_to_seconds, ends))

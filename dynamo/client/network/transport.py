@@ -209,7 +209,8 @@ def _translate_errors(request: Request, url: str) -> Iterator[None]:
     except TimeoutError as error:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
     except aiohttp.ClientResponseError as error:  # its repr has the headers, with the password
-        raise BadAnswer(f"{url} does not speak HTTP: {error.message}", definite=read) from None
+        said = f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
+        raise BadAnswer(f"{said} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 

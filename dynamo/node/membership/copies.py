@@ -80,7 +80,8 @@ def explain_copy(refusal: str, data_dir: Path) -> str:
     """Add to the reason why a data directory is refused what helps."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
-        f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with an"
-        " empty one, and if it was removed with a new node_id. For a clone, or a restore of all"
-        f" nodes, run `{command}` and the same for each other node: they become a new cluster"
+        f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with its"
+        " newest directory or an empty one, and if it was removed with a new node_id. For a clone,"
+        f" or a restore of all nodes, run `{command}` and the same for each other node: they become"
+        " a new cluster"
     )
