@@ -17,7 +17,7 @@ from dynamo.api.admission import Admission
 from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads
-from dynamo.api.objects import Deleted, Stored, value_bytes
+from dynamo.api.objects import Deleted, Stored, check_size, count_read, value_bytes
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk import BYTES_MAX
@@ -103,23 +103,16 @@ class Bulk:
     ) -> ObjectView | DynamoError:
         if isinstance(state, DynamoError):
             return state
-        counters = self._node.stats.counters
-        if not (state.entries or by_stand_ins):  # the usual case of an import
-            counters.read_misses += 1
-            return _NEVER_WRITTEN
+        view = _NEVER_WRITTEN  # the usual case of an import
         try:
-            view = view_of(
-                state, properties.conflicts, self._node.cluster_ms, by_stand_ins=by_stand_ins
-            )
+            if state.entries or by_stand_ins:
+                now_ms = self._node.cluster_ms
+                view = view_of(state, properties.conflicts, now_ms, by_stand_ins=by_stand_ins)
         except CodecError as error:
             return error
-        if view.exists:
-            counters.read_hits += 1
-            if len(view.values[0][1].body) > VALUE_BYTES:
-                self._large.note(key)
-        else:
-            counters.read_misses += 1
-            counters.read_expired += view.expired > 0
+        count_read(self._node.stats.counters, view)
+        if view.exists and len(view.values[0][1].body) > VALUE_BYTES:
+            self._large.note(key)
         return view
 
     async def put(
@@ -154,14 +147,13 @@ class Bulk:
         self, put: Put, properties: Properties, asked: RequestOptions
     ) -> Value | DynamoError:
         """The value of a write with its instant of expiry, or why it is refused."""
-        value, bytes_max = put.value, self._node.config.object_bytes_max
-        if (size_bytes := value_bytes(value)) > bytes_max:
-            return ObjectTooLarge(f"an object has at most {bytes_max} bytes, got {size_bytes}")
-        if put.ttl_s is not None:
-            if wrong := lifetime_errors({"ttl_s": put.ttl_s}):
-                return BadRequest(f"ttl_s {wrong['ttl_s']}")
-            asked = msgspec.structs.replace(asked, ttl_s=put.ttl_s)
+        value = put.value
         try:
+            check_size(value, self._node.config.object_bytes_max)
+            if put.ttl_s is not None:
+                if wrong := lifetime_errors({"ttl_s": put.ttl_s}):
+                    raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+                asked = msgspec.structs.replace(asked, ttl_s=put.ttl_s)
             at_ms = expires_at_ms(self._node, properties, asked)
         except DynamoError as error:
             return error.with_traceback(None)

@@ -29,6 +29,7 @@ from dynamo.node.node import Node
 from dynamo.node.requests.reads.read import ReadReport
 from dynamo.node.requests.touching import touch
 from dynamo.node.requests.tracing import Trace as Trace
+from dynamo.node.stats import Counters
 
 _ENTRY_BYTES: Final = 4  # about what the encoding of a value adds to each text
 
@@ -135,11 +136,8 @@ class Objects:
         finally:
             if has_turn:
                 large.end()
-        if is_counted and view.exists:
-            self._counters.read_hits += 1
-        elif is_counted:
-            self._counters.read_misses += 1
-            self._counters.read_expired += view.expired > 0
+        if is_counted:
+            count_read(self._counters, view)
         return view
 
     async def content(self, key: Key, timeout_s: float) -> Content | None:
@@ -223,8 +221,7 @@ class Objects:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(asked)
-        if (size_bytes := value_bytes(value)) > self._bytes_max:
-            raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
+        check_size(value, self._bytes_max)
         if len(value.body) > VALUE_BYTES:
             self._large.note(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
@@ -303,6 +300,21 @@ class Objects:
             session=session,
         )
         return Deleted(was_there, not (was_there or report.primaries))
+
+
+def count_read(counters: Counters, view: ObjectView) -> None:
+    """Count the read of a client as a hit or a miss."""
+    if view.exists:
+        counters.read_hits += 1
+    else:
+        counters.read_misses += 1
+        counters.read_expired += view.expired > 0
+
+
+def check_size(value: Value, bytes_max: int) -> None:
+    """Raise `ObjectTooLarge` if a value with its metadata exceeds `bytes_max`."""
+    if (size_bytes := value_bytes(value)) > bytes_max:
+        raise ObjectTooLarge(f"an object has at most {bytes_max} bytes, got {size_bytes}")
 
 
 def value_bytes(value: Value) -> int:

@@ -1,15 +1,17 @@
-"""Requests for many keys keep the promises of single ones."""
+"""Keys that share a page keep the promises of single requests."""
 
 import asyncio
 from dataclasses import replace
 
 import pytest
 
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Increment, Update
 from dynamo.core.ids import encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
-from tests.simulation.support.asking import key_of, put, seen_in
+from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options
@@ -18,6 +20,7 @@ pytestmark = pytest.mark.simulation
 
 KEYS = [key_of(f"k{number}") for number in range(70)]
 W2, W3, R2 = WriteQuorum(n=3, w=2), WriteQuorum(n=3, w=3), ReadQuorum(n=3, r=2)
+TOMBSTONE = Value(body=b"", content_type="", deleted=True)
 
 
 def cluster(nodes, **settings):
@@ -60,6 +63,81 @@ def test_a_page_is_one_commit_at_its_coordinator_and_counts_each_key():
         assert (counted["node_puts"], counted["node_gets"]) == (len(KEYS), len(KEYS) + 1)
 
     in_world(1, cluster(3), scenario)
+
+
+async def side_by_side(world, requests):
+    """The results or errors of requests that n1 begins in one turn of its loop."""
+
+    async def begun(node):
+        return await asyncio.gather(*requests(node.coordinator), return_exceptions=True)
+
+    return await world.call("n1", begun)
+
+
+def single_put(coordinator, key, timeout_s=10):
+    value = Value(body=key.key)
+    return coordinator.put(key, value, None, W3, Conflicts.SIBLINGS, timeout_s=timeout_s)
+
+
+def increment(coordinator, key):
+    return coordinator.update(key, Update((Increment(Kind.COUNTER, 1),)), R2, W3, timeout_s=10)
+
+
+@pytest.mark.parametrize(("write", "commits_max"), [(single_put, 1), (increment, 2)])
+def test_single_requests_of_one_turn_share_a_commit(write, commits_max):
+    """An update reads first, and goes on in the turn in which one of the two peers answers."""
+
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        engine = world.machines["n1"].engine
+        batches = engine.commit_counts.batches
+        done = await side_by_side(world, lambda at: [write(at, key) for key in KEYS[:20]])
+        assert [one.acks for one in done] == [3] * 20
+        assert engine.commit_counts.batches <= batches + commits_max
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_two_writes_of_a_key_in_one_page_get_two_dots():
+    async def scenario(world):
+        await world.start_all()
+        await side_by_side(world, lambda at: [single_put(at, KEYS[0]) for _ in range(2)])
+        assert len(await get(world, "n2", KEYS[0], R2)) == 2
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_a_write_whose_time_is_up_before_its_page_begins_is_not_made():
+    async def scenario(world):
+        await world.start_all()
+        late, timely = await side_by_side(
+            world, lambda at: [single_put(at, KEYS[0], timeout_s=0), single_put(at, KEYS[1])]
+        )
+        assert (type(late), late.definite, timely.acks) == (DeadlineExceeded, True, 3)
+        assert not holders(world, KEYS[0])
+
+    in_world(1, cluster(3), scenario)
+
+
+def test_a_full_disk_takes_a_delete_that_came_beside_other_writes():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEYS[0], "old", W3, bytes_min=1000)
+        context = (await get(world, "n1", KEYS[0], R2)).context()
+        disk = world.machines["n1"].disk
+        disk.bytes_max = disk.held_bytes
+        large = Value(body=bytes(2000))
+        deleted, _ = await side_by_side(
+            world,
+            lambda at: [
+                at.put(KEYS[0], TOMBSTONE, context, W3, Conflicts.SIBLINGS, timeout_s=10),
+                at.put(KEYS[1], large, None, W3, Conflicts.SIBLINGS, timeout_s=10),
+            ],
+        )
+        assert deleted.acks == 3
+
+    in_world(1, cluster(3), scenario, excused=["a write could not be stored"])
 
 
 def test_a_replica_that_dies_under_a_page_is_replaced_for_each_key():

@@ -1,8 +1,8 @@
 """Coordinates the reads and writes of clients. Every node can do this (Dynamo 4.5, 6.4).
 
 A read is coordinated by the node that receives it (`reads/reader.py`), a write by a primary of its
-key (`writes/writer.py`). Requests for many keys go in pages (`reads/read_pages.py`,
-`writes/write_pages.py`); what a page leaves is made alone.
+key (`writes/writer.py`). Writes go in pages (`writes/write_pages.py`), and so do the reads of a
+request for many keys (`reads/read_pages.py`).
 """
 
 from collections.abc import Awaitable, Callable, Sequence
