@@ -59,6 +59,8 @@ EXPERIMENTS_OF = {
 }
 """By the lab's command that a block ends with, the experiments that it has to run."""
 
+LONG = ("run", "matrix")
+
 
 def command_of(block: str) -> str:
     return re.findall(r" chaos (\w+)", block)[-1]
@@ -67,19 +69,29 @@ def command_of(block: str) -> str:
 @pytest.mark.parametrize(
     "block",
     [
-        pytest.param(block, marks=pytest.mark.thorough) if command_of(block) == "matrix" else block
+        pytest.param(block, marks=pytest.mark.thorough) if command_of(block) in LONG else block
         for block in COMMANDS
     ],
     ids=command_of,
 )
 def test_commands_of_the_lab_do_what_the_pages_say(block, tmp_path, toxiproxy_bin):
-    said = said_by(block, tmp_path, toxiproxy_bin)
-    runs = sorted(path.parent for path in tmp_path.glob("chaos-runs/**/run.json"))
+    said_by(block, tmp_path, toxiproxy_bin)
+    runs = runs_in(tmp_path)
     assert {read_run(run).experiment for run in runs} == EXPERIMENTS_OF[command_of(block)]
     assert all((run / "report.html").exists() for run in runs)
-    if command_of(block) == "run":
-        assert "quick, all together" in said
-        assert "PASS" in said_by(f"python -m chaos report {runs[0]}", tmp_path, toxiproxy_bin)
+
+
+def test_a_set_of_experiments_ends_with_an_overview_and_is_judged_again(tmp_path, toxiproxy_bin):
+    two = "SETS['quick'] = SETS['quick']._replace(ids=('E12', 'E19'))"
+    command = f'python -c "from chaos.cli import SETS, main; {two}; main()" run quick'
+    said = said_by(command, tmp_path, toxiproxy_bin)
+    assert "quick, all together" in said
+    first, _ = runs_in(tmp_path)
+    assert "PASS" in said_by(f"python -m chaos report {first}", tmp_path, toxiproxy_bin)
+
+
+def runs_in(directory: Path) -> list[Path]:
+    return sorted(path.parent for path in directory.glob("chaos-runs/**/run.json"))
 
 
 def test_the_pages_show_every_command_that_runs_something():

@@ -23,7 +23,7 @@ from tests.search import SEARCH, sized
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 
-EXAMPLES = sized(8, thorough=100)
+EXAMPLES = sized(3, thorough=100)
 """For each operation."""
 
 RUN_S_MAX = sized(240, thorough=1200)

@@ -14,6 +14,7 @@ from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from dynamo.node import pacing
 from dynamo.storage.engine import Table
+from tests.search import sized
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
 from tests.simulation.support.links import Cut, Weather
@@ -361,7 +362,7 @@ async def carried_out(
     return {"old", "new"} - covered
 
 
-@pytest.mark.parametrize("deletes_at", [0, 1, 2])
+@pytest.mark.parametrize("deletes_at", sized([1], thorough=[0, 1, 2]))
 @pytest.mark.slow
 def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> None:
     async def scenario(world: World) -> None:
@@ -387,7 +388,7 @@ def test_delete_cut_write_elsewhere_and_heal_in_any_order(deletes_at: int) -> No
 # -- new values ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(sized(4, thorough=10)))
 @pytest.mark.slow
 def test_a_key_that_is_written_anew_while_it_is_collected_keeps_the_new_value(seed: int) -> None:
     async def scenario(world: World) -> None:

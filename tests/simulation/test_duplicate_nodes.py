@@ -6,6 +6,7 @@ import pytest
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.node.placement.steering import Steering
+from tests.search import sized
 from tests.simulation.support.links import Cut
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -107,8 +108,8 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
             assert seen_twice(world, at) == {"n1": rpc(other)}
         await asyncio.sleep(60)
         before = incarnation(world, "n2", "n1")
-        await asyncio.sleep(600)
-        assert incarnation(world, "n2", "n1") - before <= 2 * 600 / 60 + 2
+        await asyncio.sleep(watched_s := sized(120, thorough=600))
+        assert incarnation(world, "n2", "n1") - before <= 2 * watched_s / 60 + 2
         for name in ("n1", twin):
             assert world.machines[NodeId(name)].serving
         world.crash(twin)

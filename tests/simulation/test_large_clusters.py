@@ -14,7 +14,7 @@ from tests.simulation.support.world import Options, until
 
 pytestmark = pytest.mark.simulation
 
-NODES = sized(40, thorough=100)
+NODES = sized(27, thorough=100)
 
 KEYS = [key_of(f"k{number}") for number in range(50)]
 
@@ -58,12 +58,12 @@ def test_many_nodes_are_born_and_lose_and_gain_members():
         cost = await requests_per_s(world)
         await asyncio.gather(*(put(world, "n9", key, "v", WriteQuorum(n=3, w=2)) for key in KEYS))
         world.retire("n20")
-        await changed(world, Changes(dead=["n20"], leave=["n30"]))
+        await changed(world, Changes(dead=["n20"], leave=["n23"]))
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(3)))
-        await until(lambda: world.node("n1").view.is_removed("n30"), within_s=60)
-        world.retire("n30")
+        await until(lambda: world.node("n1").view.is_removed("n23"), within_s=60)
+        world.retire("n23")
         await settled(world)
-        assert set(world.node("n37").ring.nodes) == set(world.names)
+        assert set(world.node("n26").ring.nodes) == set(world.names)
         for key in KEYS:
             state = await get(world, f"n{NODES + 2}", key, ReadQuorum(n=3, r=2, sloppy=False))
             assert seen_in(state).values == {"v"}

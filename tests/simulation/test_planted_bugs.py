@@ -124,6 +124,7 @@ def test_a_tombstone_that_goes_early_is_found_as_a_value_that_is_back() -> None:
     check_found(planted.forgets_tombstones_early, "resurrected", with_deletes)
 
 
+@pytest.mark.thorough
 def test_an_exchange_that_compares_counts_is_found_as_replicas_that_stay_unequal() -> None:
     def without_read_repair(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 1, sloppy=False), "split", "isolate")
@@ -198,6 +199,7 @@ def test_a_delete_that_needs_less_than_a_write_is_found_by_counting_copies() -> 
     check_found(planted.deletes_by_a_majority, "copies", by_the_bucket)
 
 
+@pytest.mark.thorough
 def test_a_context_that_the_last_write_ignores_is_found_as_a_stale_read() -> None:
     def last_write_wins(plan: Plan) -> Plan:
         plan = with_troubles(with_quorums(plan, 2, sloppy=False), "cut", "isolate")
