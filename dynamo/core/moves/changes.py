@@ -146,9 +146,10 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
         members = with_enough_staying(members, survey.placement)
     left = sum(seat.has_share for seat in members.values())
     if left < min(n, len(survey.placement.staying)):
+        or_else = ". A node that lost its disk needs no plan: start it empty" if dead else ""
         raise BadRequest(
             f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"
-            " lower n_val first"
+            f" lower n_val first{or_else}"
         )
     return members
 

@@ -90,7 +90,7 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
     refills = seen.refilling and subject(seen.refilling, "lost its disk", "lost their disks")
     if seen.away:
         away = listed(seen.as_machines(seen.away))
-        to_do = f"Start {away} again; the writes that wait follow by themselves."
+        to_do = f"Start {away} again, empty if a disk is lost; what is missing follows by itself."
         if 2 * len(seen.away) >= len(situation.nodes):
             to_do = f"Check the network first: {situation.me} may be cut off. {to_do}"
         return (f"{_away(seen)}, and {refills}" if refills else _away(seen)), to_do
