@@ -55,7 +55,7 @@ TOUCHED: Final = -1
 """From `written_death_ms`: the state has a touch, so its values must be decoded."""
 
 VIEWED_BYTES_MIN: Final = 2**20
-"""The values of a state of this size are decoded as views. To copy 40 MB takes 30 ms."""
+"""A value of this size is decoded as a view. To copy 40 MB takes 30 ms."""
 
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
@@ -131,12 +131,12 @@ def decode_siblings(encoded: bytes) -> Siblings:
     """
     if not encoded:
         return EMPTY
-    whole = encoded if len(encoded) < VIEWED_BYTES_MIN else memoryview(encoded)
     value_bytes = len(encoded) - _LONE_BYTES
     if value_bytes >= 0:
         clock_bytes, actor, counter, live, size = _LONE.unpack_from(encoded)
         is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == value_bytes
         if is_lone and 0 < counter <= _COUNTER_MAX:
+            whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[_LONE_BYTES:],))})
     clock = clock_of(encoded)
     at = _U32_BYTES + len(clock)
@@ -154,6 +154,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
             for _ in range(live):
                 start = at + _U32_BYTES
                 at = start + _U32.unpack_from(encoded, at)[0]
+                whole = encoded if at - start < VIEWED_BYTES_MIN else memoryview(encoded)
                 values.append(whole[start:at])
             entries[actor] = (counter, tuple(values))
     except struct.error as error:

@@ -109,6 +109,7 @@ class Dispatcher:
                 reply = await self._router.reply(request)
             except Exception as error:
                 reply = self.error_reply(error, request.method)
+                error.__traceback__ = None  # its frames hold the value, and the future of the error
                 if reply.status == 401 and request.headers.get("X-Requested-With"):
                     reply = without_challenge(reply)
             if (

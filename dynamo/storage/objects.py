@@ -42,7 +42,7 @@ _TABLE = Table.OBJECTS
 _ROOM_BYTES_MIN = 16 * 2**20
 
 _PAGE_BYTES_MAX = 4 * 2**20
-"""Of the stored states that a page holds in memory while it is made."""
+"""Of the states that a page holds in memory while it is made."""
 
 Update = Callable[[Siblings, Actor, int], Siblings]
 """The state after a write: of the state before, the actor to mint as, and its floor.
@@ -177,14 +177,16 @@ class ObjectStore(ObjectReader):
 
         Returns:
             The encoded states to send to the other replicas. `on_done` is called once all are
-            durable here. If the keys are large, the page ends early and has fewer states.
+            durable here. If they are large, the page ends early and has fewer: a very large one
+            is alone in its page.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored, nor if an update raises.
         """
         page: dict[bytes, Change] = {}
-        states, held_bytes = [], 0
+        states: list[bytes] = []
+        size_bytes = 0
         for key, update in writes:
             change = self._change_of(key, page)
             held = change.after
@@ -194,11 +196,13 @@ class ObjectStore(ObjectReader):
             state = decode_siblings(held)
             # Minted only now: a loss or a drop found above has changed the actor.
             after = encode_siblings(update(state, *self._minter.mint()))
+            size_bytes += len(held) + len(after)
+            if states and size_bytes > _PAGE_BYTES_MAX:
+                break
             if after != held:
                 change.after = after
             states.append(after)
-            held_bytes += len(held)
-            if held_bytes > _PAGE_BYTES_MAX:
+            if size_bytes > _PAGE_BYTES_MAX:
                 break
         self._commit(page.values(), on_done, {})
         return states

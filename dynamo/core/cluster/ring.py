@@ -189,10 +189,16 @@ class Ring:
         if (node, n) not in self._served:
             self._served[node, n] = frozenset(
                 partition
-                for partition in range(self.partitions)
-                if node in self.preference_list(partition, n).primaries
+                for partition, nodes in enumerate(self.placement.replicas if self.placement else ())
+                if node in self._primaries(partition, nodes, n)
             )
         return self._served[node, n]
+
+    def _primaries(self, partition: int, replicas: Replicas, n: int) -> Sequence[NodeId]:
+        """Without the cost of a preference list, where the placement lists them."""
+        if n <= len(replicas) and not self.is_moving(partition):
+            return replicas[:n]
+        return self.preference_list(partition, n).primaries
 
     def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
         """The partitions that `node` serves together with each other node, in order."""

@@ -362,8 +362,12 @@ async def test_a_page_holds_only_a_few_large_states_at_a_time():
     for name in names:
         await opened.write(name, blind(bytes(3 * 2**20)))
     told = Told()
-    assert len(opened.store.write_page([(name, blind(b"x")) for name in names], told)) == 2
+    assert len(opened.store.write_page([(name, blind(b"x")) for name in names], told)) == 1
     assert await told.error() is None
+    told, small, large = Told(), key(b"small"), key(b"large")
+    page = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
+    assert len(opened.store.write_page(page, told)) == 1
+    assert (await told.error(), opened.store.newest(large)) == (None, None)
     told, batches = Told(), opened.engine.commit_counts.batches
     opened.store.merge_page([(name, state(B, b"y")) for name in names], told)
     assert await told.error() is None

@@ -47,7 +47,7 @@ class ForwardedWrites(Part):
         try:
             respond(await self._coordinate(request, deadline_s, peer))
         except DynamoError as error:
-            respond(error)
+            respond(error.with_traceback(None))  # its frames hold the value, in a cycle
         except Exception:
             respond(OutcomeUnknown(f"{self._me} failed to coordinate the write"))
             raise

@@ -7,6 +7,7 @@ page of one, which finds its own error.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,8 @@ from dynamo.node.requests.writes.client_write import AnyWrite
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.write import Write
 from dynamo.storage.objects import Update
+
+log = logging.getLogger(__name__)
 
 PAGE_KEYS_MAX: Final = 256
 """So many keys take the event loop for about 10 ms."""
@@ -165,12 +168,9 @@ class WritePages:
             page[0].done.set_exception(error)
             return 1
         for paged, write, state in zip(page, writes, states, strict=False):
+            _start(paged, write, state, self._env.me)
             if state:
-                paged.state = state
-                write.start(state, stored_by=self._env.me)
                 started.append(write)
-            else:
-                paged.done.set_result(None)
         return len(states)
 
     def _stored(self, writes: list[Write], error: DynamoError | None) -> None:
@@ -181,14 +181,11 @@ class WritePages:
     def _begin_detached(self, paged: PagedWrite) -> None:
         try:
             write = self._attempt(paged)
-            paged.state = paged.detached(write.check)
+            state = paged.detached(write.check)
         except Exception as error:
             paged.done.set_exception(error)
-            return
-        if paged.state:
-            write.start(paged.state, stored_by=None)
         else:
-            paged.done.set_result(None)
+            _start(paged, write, state, None)
 
     def _attempt(self, paged: PagedWrite) -> Write:
         """The write with one placement, not started yet.
@@ -217,6 +214,17 @@ class WritePages:
         reachable = self._view.reachable
         stand_ins = self._view.preference_list(key, quorum.n).stand_ins
         return [node for node in stand_ins if node in reachable]
+
+
+def _start(paged: PagedWrite, write: Write, state: bytes, stored_by: NodeId | None) -> None:
+    paged.state = state
+    if not state:
+        paged.done.set_result(None)
+        return
+    try:
+        write.start(state, stored_by=stored_by)
+    except Exception:  # the other writes of the page must still be sent; this one has its deadline
+        log.exception("a write could not be sent")
 
 
 async def until_done(page: Sequence[PagedWrite], until_s: float) -> None:

@@ -112,6 +112,13 @@ def test_loads_owners_and_shared_partitions_are_what_the_preference_lists_say(ri
         assert ring.shared("n1", n).get(other, []) == common
 
 
+@given(rings | st.just(moving(FOUR, "abe")), st.integers(1, 6))
+def test_a_node_serves_the_partitions_of_which_it_is_a_primary(ring, n):
+    lists = [ring.preference_list(partition, n).primaries for partition in range(ring.partitions)]
+    for node in ring.nodes:
+        assert ring.served(node, n) == {at for at, nodes in enumerate(lists) if node in nodes}
+
+
 # -- moves -------------------------------------------------------------------------------------
 
 

@@ -1,12 +1,14 @@
 """Values that are known to be large are read one or two at a time."""
 
 import asyncio
+import gc
 
 import pytest
 
 from dynamo.api import large_reads
 from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReads
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
+from dynamo.node.requests.writes.write_pages import PagedWrite
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import connected, serving
 
@@ -61,3 +63,17 @@ def test_so_many_keys_are_remembered_and_no_more():
     assert sum(reads.expects(key) for key in keys) == 4096
     assert reads.expects(keys[-1])
     assert not reads.expects(keys[0])
+
+
+async def test_a_refused_write_leaves_its_value_to_no_garbage_collection():
+    async with running(siblings_max=1) as node, serving(node) as server, connected(server) as talk:
+        await node.bucket_properties.change(Bucket(b"default", b"b"), {"allow_mult": True})
+        await talk.put(K, b"first")
+        gc.collect()
+        gc.disable()
+        try:
+            assert (await talk.put(K, b"second")).status == 400
+            await talk.get("/ping")
+            assert not [one for one in gc.get_objects() if type(one) is PagedWrite]
+        finally:
+            gc.enable()
