@@ -300,6 +300,8 @@ class NodeConfig:
         anti_entropy: whether replicas compare their data and repair differences.
         anti_entropy_interval_s: seconds between comparisons with a peer.
         tombstone_collection: whether tombstones that all replicas hold are collected.
+        foreground_p99_ms_min: background work does not slow down while the 99th percentile of
+            client requests is below this, in milliseconds. Raise it for faster moves and repair.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
             requests is above this, in milliseconds, or above 1.5 times its value without such work.
         wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
@@ -350,6 +352,7 @@ class NodeConfig:
     anti_entropy: _Switch = True
     anti_entropy_interval_s: _Seconds = 5.0
     tombstone_collection: _Switch = True
+    foreground_p99_ms_min: _Milliseconds = 3.0
     foreground_p99_ms_max: _Milliseconds = 100.0
     wave_bytes_max: _WaveBytes = WAVE_BYTES_MAX
     clock_offset_s: _ClockOffset = 0.0

@@ -89,7 +89,12 @@ class Maintenance:
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """
         call_timeout_s = config.replica_timeout_s
-        self.pacer = Pacer(clock_s, p99_s_max=config.foreground_p99_ms_max / 1000, wall_ms=wall_ms)
+        self.pacer = Pacer(
+            clock_s,
+            p99_s_min=config.foreground_p99_ms_min / 1000,
+            p99_s_max=config.foreground_p99_ms_max / 1000,
+            wall_ms=wall_ms,
+        )
         self.pulling = Pulling(
             stores.objects,
             send,

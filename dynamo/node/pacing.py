@@ -86,6 +86,7 @@ class Pacer(Part):
         self,
         clock_s: Callable[[], float],
         *,
+        p99_s_min: float = TARGET_S_MIN,
         p99_s_max: float,
         wall_ms: Callable[[], float] | None = None,
     ) -> None:
@@ -93,7 +94,8 @@ class Pacer(Part):
 
         Args:
             clock_s: the loop's clock.
-            p99_s_max: upper limit for the target.
+            p99_s_min: lower limit for the target.
+            p99_s_max: upper limit for the target; it wins over the lower one.
             wall_ms: the clock that all nodes share; by default the loop's.
         """
         self.rate = RATE_START
@@ -102,6 +104,7 @@ class Pacer(Part):
         self.p99_s = 0.0
         self._clock_s = clock_s
         self._wall_ms = wall_ms or (lambda: 1000 * clock_s())
+        self._p99_s_min = p99_s_min
         self._p99_s_max = p99_s_max
         self._latencies_s: list[float] = []
         self._window_s = self._window_units = 0.0
@@ -140,7 +143,7 @@ class Pacer(Part):
     @property
     def target_s(self) -> float:
         """The highest 99th percentile of latencies that background work may cause."""
-        return min(max(TARGET_FACTOR * self.quiet_p99_s, TARGET_S_MIN), self._p99_s_max)
+        return min(max(TARGET_FACTOR * self.quiet_p99_s, self._p99_s_min), self._p99_s_max)
 
     @property
     def burst(self) -> float:

@@ -1,6 +1,6 @@
 """Measures a move of data onto a new node: its time, and what requests take before and during it.
 
-    python -m tests.benchmarks.move [--megabytes 1000] [--value-bytes 10000] [--rate 200]
+    python -m tests.benchmarks.move [--megabytes 1000] [--rate 200] [--p99-ms 20]
     python -m tests.benchmarks.move --cpu [--megabytes 90] [--node-command 'OTHER/bin/dynamo']
     python -m tests.benchmarks.move --pacer [--rate 200]
 
@@ -227,6 +227,7 @@ def main():
     parser.add_argument("--value-bytes", type=int, default=10_000)
     parser.add_argument("--rate", type=float, default=200.0)
     parser.add_argument("--before-s", type=float, default=60.0)
+    parser.add_argument("--p99-ms", type=float, default=3.0, help="sets foreground_p99_ms_min")
     parser.add_argument("--cpu", action="store_true")
     parser.add_argument("--node-command", type=shlex.split, default=COMMAND)
     parser.add_argument("--pacer", action="store_true")
@@ -249,6 +250,7 @@ async def _in_cluster(options):
                 base_port=free_base_port(4),
                 shared=few if options.cpu else None,
                 command=options.node_command,
+                adjust=partial(replace, foreground_p99_ms_min=options.p99_ms),
             ) as cluster,
             Client(cluster.urls, timeout_s=60) as client,
         ):

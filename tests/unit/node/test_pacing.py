@@ -169,6 +169,18 @@ def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
     assert simulate(main) == [TARGET_S_MIN, TARGET_FACTOR * 0.02, 0.1]
 
 
+@pytest.mark.parametrize(("p99_s_min", "is_faster"), [(TARGET_S_MIN, False), (0.02, True)])
+def test_work_speeds_up_while_latencies_are_below_what_the_operator_allows(p99_s_min, is_faster):
+    async def main(loop):
+        pacer = Pacer(loop.time, p99_s_min=p99_s_min, p99_s_max=0.1)
+        await _window(pacer, 0.002, works=False)
+        for _ in range(CYCLE_WINDOWS - LULL_WINDOWS - 2):
+            await _window(pacer, 0.01, works=True)
+        return pacer.rate
+
+    assert (simulate(main) > RATE_START) is is_faster
+
+
 async def _cycles(pacer, count, latency_s):
     for _ in range(count * CYCLE_WINDOWS):
         await _window(pacer, latency_s, works=True)
