@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from dynamo.bench.options import NODES_VARIABLE, blames_variable
+from dynamo.bench.options import NODES_VARIABLE, URL_DEFAULT, blames_variable
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
@@ -82,6 +82,8 @@ class Commands(click.Group):
             said = [str(error), *getattr(error, "__notes__", ())]
             if blames_variable(ctx, said[0]):
                 said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
+            elif said[0].startswith(f"cannot connect to {URL_DEFAULT}:"):
+                said.append("If that node is down, ask another with --node URL.")
             raise click.ClickException("\n".join(said)) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it

@@ -103,7 +103,7 @@ class Failover:
         patience_s = min(PATIENCE_S, left_s / 4)
         if not request.may_be_repeated:
             if not await self._is_alive(urls, patience_s):
-                raise Unreachable(f"no answer from {url}, so nothing was sent")
+                raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
             left_s = deadline_s - self._now_s()
             return await ask(Attempt(url=url, dial_s=patience_s, answer_s=left_s))
         if self._endpoints.has_failed(url) and not await self._is_alive(urls, patience_s):
