@@ -78,9 +78,9 @@ class Matrix(Experiment):
         " and how much."
     )
     faults = (
-        "One trial each: no fault; n1 n2 | n3 n4 n5; n1 | the rest; each node reaches only its two"
-        f" neighbours; {_DOWN} killed; {_DOWN} paused. Clients ask the nodes of their side, and"
-        " never a dead or paused one."
+        "One trial without a fault, and one for each chosen of these: n1 n2 | n3 n4 n5; n1 | the"
+        f" rest; each node reaches only its two neighbours; {_DOWN} killed; {_DOWN} paused. Clients"
+        " ask the nodes of their side, and never a dead or paused one."
     )
     must_hold = (
         "Modes that keep siblings lose no acknowledged addition under any fault. Strict reads with"
