@@ -30,7 +30,7 @@ def overload(world: World, name: NodeId, asked: list[NodeId]) -> None:
         asked.append(name)
         raise Overloaded(f"{name} has too much to do")
 
-    world.node(name)._versions.change_own_copies = refuse  # type: ignore[method-assign]
+    world.node(name)._versions.change_own_copies = refuse
 
 
 def test_a_write_goes_to_the_next_primary_if_the_first_has_too_much_to_do() -> None:

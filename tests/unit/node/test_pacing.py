@@ -22,6 +22,7 @@ from dynamo.node.pacing import (
     Pacer,
 )
 from tests.simulation.support.loop import VirtualLoop, simulate
+from tests.unit.http.nodes import running
 
 
 def _pacer(loop: asyncio.AbstractEventLoop, p99_s_max: float = 0.1) -> Pacer:
@@ -363,3 +364,8 @@ def test_an_allowance_follows_the_rate_of_events() -> None:
     assert allowance.rate == pytest.approx(2 * 50, rel=0.02)
     now_s += 100.0
     assert allowance.rate < 0.01
+
+
+async def test_the_setting_for_the_lowest_target_reaches_the_pacer():
+    async with running(foreground_p99_ms_min=20.0) as node:
+        assert node.maintenance.pacer.target_s == 0.02

@@ -5,7 +5,7 @@
    other.
 2. It reads R replicas. This takes the place of a client's context: without it, an assignment would
    lose to an earlier one from a faster clock, and an increment to a delete that came before it.
-3. In one change of its copy it merges what it read into that, joins, applies, and writes one
+3. In one step it merges what it read into its own copy, joins, applies, and writes one
    value. That state is sent as any write is. The collector's proof allows S from reading a state to
    sending it (`node/tombstones/collector.py`), so S counts from step 2.
 4. The state is sent even if nothing changed. Otherwise the retry of a failed delete would answer

@@ -83,7 +83,7 @@ class WritePages:
         self._open: list[PagedWrite] = []
 
     def add(self, paged: PagedWrite, *, is_large: bool = False) -> None:
-        """Begin a write at the end of this turn. The caller must wait for it without a pause."""
+        """Begin a write at the end of this turn. Await its result in the same turn."""
         # A large value gains nothing from a page, and a large copy is in memory only now.
         if is_large or self._replica.fetcher.states:
             self._begin([paged])
@@ -156,7 +156,7 @@ class WritePages:
                 self._begin_detached(paged)
 
     def _begin_own(self, page: list[PagedWrite]) -> int:
-        """Change the own copies in one commit. Returns how many of the writes that has settled."""
+        """Change the own copies in one commit. Returns how many writes have begun or failed."""
         started: list[Write] = []
         try:
             writes = [*map(self._attempt, page)]
