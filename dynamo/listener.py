@@ -38,6 +38,15 @@ TLS_HANDSHAKE_S_MAX = 5.0
 TLS_SHUTDOWN_S_MAX: Final = 60.0
 """How long the other end may take to read the rest once a connection is closed."""
 
+_KEEPALIVE: Final = {
+    "TCP_KEEPIDLE": 120,
+    "TCP_KEEPALIVE": 120,  # its name on macOS
+    "TCP_KEEPINTVL": 20,
+    "TCP_KEEPCNT": 3,
+}
+"""Finds a dead client after three minutes, where the system's default takes two hours. The probes
+also keep an idle connection known to NAT gateways, which drop it after four minutes or more."""
+
 _TLS_HANDSHAKE: Final = b"\x16"
 _LOG_PAUSE_S: Final = 60.0
 
@@ -80,6 +89,7 @@ class Listener:
         )
         self.sockets = bind_all(found)
         for port in self.sockets:
+            _keep_alive(port)
             port.listen(self._backlog)
             port.setblocking(False)
             self._watch(port)
@@ -167,6 +177,14 @@ class Listener:
             return client.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return b""
+
+
+def _keep_alive(port: socket.socket) -> None:
+    """Switch on TCP keepalive, which accepted connections inherit."""
+    port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEPALIVE.items():
+        if hasattr(socket, name):
+            port.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _close_if_cancelled(client: socket.socket, task: asyncio.Task[None]) -> None:

@@ -8,7 +8,6 @@ import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import dataclass
-from socket import SO_KEEPALIVE, SOL_SOCKET
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
@@ -82,9 +81,6 @@ class Connection(asyncio.Protocol):
             self._transport.write(_TOO_MANY)
             transport.close()
             return
-        if (socket := transport.get_extra_info("socket")) is not None:
-            with suppress(OSError):  # pools keep idle connections, so only this finds dead ones
-                socket.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
         self._totals.made += 1
         client = Client(
             self._api, origin_of(transport), self._api.answer_memory(), self._totals.made

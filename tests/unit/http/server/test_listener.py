@@ -5,9 +5,11 @@ import errno
 import socket
 from contextlib import ExitStack
 
+import pytest
 import uvloop
 
 from dynamo import listener
+from dynamo.core.ids import Address
 from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import connected, serving
 
@@ -35,3 +37,27 @@ async def test_accepting_goes_on_after_files_ran_out(node, monkeypatch, caplog):
         await until(lambda: caplog.records)
         monkeypatch.undo()
         assert (await talk.get("/ping")).status == 200
+
+
+@pytest.mark.linux
+async def test_keepalive_finds_a_dead_client_within_five_minutes():
+    accepted = []
+
+    class Accepting(asyncio.Protocol):
+        def connection_made(self, transport):
+            accepted.append(transport)
+
+    port = listener.Listener(Accepting, backlog=8)
+    await port.open(Address("127.0.0.1", 0))
+    with socket.create_connection(port.sockets[0].getsockname()):
+        await port.close()
+        option = accepted[0].get_extra_info("socket").getsockopt
+        is_on = option(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        idle_s, interval_s, probes = (
+            option(socket.IPPROTO_TCP, name)
+            for name in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+        )
+        accepted[0].close()
+
+    assert is_on
+    assert idle_s + probes * interval_s <= 300
