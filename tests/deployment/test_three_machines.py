@@ -56,7 +56,7 @@ def test_the_steps_give_a_locked_cluster_that_is_watched_and_backed_up(machines)
         typed = [commands.replace("n=1\n", f"n={n}\n") for n in range(1, len(at) + 1)]
         with ThreadPoolExecutor() as threads:
             printed += "".join(threads.map(Machine.do, at, typed))
-    assert "cluster shop, 3 nodes, 3 answer, level 2" in printed
+    assert "cluster shop, 3 nodes, 3 answer, level 3" in printed
     assert "milk" in printed
     assert "the dump is whole: 1 key" in printed
     front, n1 = machines[FRONT], machines[NODES[0]]

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
@@ -43,7 +44,7 @@ async def at_level_1(world, *, old=()):
     await put(world, "n1", KEY, "before", WriteQuorum(n=3, w=3))
     for name in world.names:
         if name not in old:
-            await install(world, name, 2)
+            await install(world, name, LEVEL_MAX)
 
 
 def upgrade(world, name="n1"):
@@ -54,10 +55,10 @@ def test_a_new_cluster_has_the_highest_level_before_it_serves():
     async def scenario(world):
         await asyncio.gather(*map(world.start, world.names))
         while not all(node.serving for node in world.running()):
-            assert all(node.view.level == 2 for node in world.running() if node.serving)
+            assert all(node.view.level == LEVEL_MAX for node in world.running() if node.serving)
             await asyncio.sleep(0.005)
-        assert levels(world) == {2}
-        assert locks(world) == [2, 2, 2]
+        assert levels(world) == {LEVEL_MAX}
+        assert locks(world) == [LEVEL_MAX] * 3
 
     in_world(1, THREE, scenario)
 
@@ -68,7 +69,7 @@ def test_a_cluster_founded_without_a_seed_gets_the_level_when_that_seed_comes():
         await world.all_well()
         assert levels(world) == {1}
         await world.start_all()
-        await until(lambda: levels(world) == {2}, within_s=5)
+        await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
 
     in_world(1, THREE, scenario)
 
@@ -77,7 +78,7 @@ def test_a_cluster_founded_with_an_older_program_waits_for_the_command():
     async def scenario(world):
         world.machines["n2"].level_max = 1
         await world.start_all()
-        await install(world, "n2", 2)
+        await install(world, "n2", LEVEL_MAX)
         await asyncio.sleep(5)
         assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
 
@@ -92,9 +93,9 @@ def test_new_programs_change_nothing_until_the_command_so_each_can_go_back():
         with pytest.raises(LevelTooLow, match="expiry needs level 2"):
             world.node("n1").view.require_level(2, "expiry")
         await install(world, "n3", 1)
-        await install(world, "n3", 2)
+        await install(world, "n3", LEVEL_MAX)
         await upgrade(world)
-        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+        assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
         world.node("n1").view.require_level(2, "expiry")
 
     in_world(1, THREE, scenario)
@@ -140,14 +141,14 @@ def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_aga
         world.crash(victim)
         with contextlib.suppress(ProcessDied, LevelTooLow, OutcomeUnknown):
             await running
-        assert levels(world) == {1} or locks(world) == [2, 2, 2]
+        assert levels(world) == {1} or locks(world) == [LEVEL_MAX] * 3
         seen = seen_in(await get(world, "n3", KEY, ReadQuorum(n=3, r=2)))
         assert seen.values == {"before"}
         await put(world, "n3", KEY, "after", WriteQuorum(n=3, w=2), context=seen.context)
         await world.start_all()
         await upgrade(world, "n3")
         await world.all_well()
-        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+        assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
         return was_over
 
     steps = 0
@@ -163,7 +164,7 @@ def test_an_older_program_cannot_join_an_upgraded_cluster_and_is_told_why():
         old.level_max = 1
         await world.start(old.name)
         await until(lambda: old.gave_up is not None, within_s=10)
-        assert "level 2" in old.gave_up
+        assert f"level {LEVEL_MAX}" in old.gave_up
         assert old.name not in world.node("n1").view.peers()
 
     in_world(1, THREE, scenario, excused=["a task failed"])
@@ -187,7 +188,7 @@ def test_an_empty_disk_is_prepared_when_it_meets_its_cluster():
         world.crash("n1")
         world.wipe("n1")
         await world.start_all()
-        assert (levels(world), locks(world)) == ({2}, [2, 2, 2])
+        assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
 
     in_world(1, THREE, scenario)
 
@@ -219,7 +220,7 @@ def test_the_only_seed_that_has_founded_anew_does_not_upgrade_its_old_cluster():
         await until(lambda: world.machines["n1"].serving, within_s=5)
         await asyncio.gather(world.start("n2"), world.start("n3"))
         await asyncio.sleep(3)
-        assert locks(world) == [2, 1, 1]
+        assert locks(world) == [LEVEL_MAX, 1, 1]
         assert "empty data directory" in world.machines["n1"].gave_up
 
     in_world(1, replace(THREE, seeds=1), scenario)
