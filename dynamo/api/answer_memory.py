@@ -36,8 +36,13 @@ class AnswerMemory:
             self._reserved_bytes = total_bytes
         self.size_bytes = total_bytes
 
+    def shrink_to(self, size_bytes: int) -> None:
+        """Hold no more than so many bytes."""
+        self.size_bytes = min(self.size_bytes, size_bytes)
+        if (freed_bytes := self._reserved_bytes - size_bytes) > 0:
+            self._large_answers.release(freed_bytes)
+            self._reserved_bytes = size_bytes
+
     def release(self) -> None:
         """Hold nothing any more."""
-        if self._reserved_bytes:
-            self._large_answers.release(self._reserved_bytes)
-        self.size_bytes = self._reserved_bytes = 0
+        self.shrink_to(0)

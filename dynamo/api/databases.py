@@ -1,7 +1,7 @@
 """Numbered databases, as Redis has them: database n is the bucket n of the bucket type `redis`."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from typing import Final
 
@@ -78,10 +78,10 @@ class Databases:
         database: Bucket,
         cursor: int,
         count: int | None,
-        matches: Callable[[bytes], object],
+        select: Callable[[list[bytes]], Awaitable[list[bytes]]],
         memory: AnswerMemory,
     ) -> tuple[int, list[bytes]]:
-        """The next cursor, and the names that match in whole partitions from `cursor` on.
+        """The next cursor, and the selected names of whole partitions from `cursor` on.
 
         A cursor is the number of a partition, so any node can go on with it; after the last comes
         0. The scan ends when it has looked at `count` keys; None for all.
@@ -94,7 +94,7 @@ class Databases:
             async with aclosing(self._pages(database, deadline_s, some)) as pages:
                 async for page in pages:
                     looked_at += len(page)
-                    names = list(filter(matches, page))
+                    names = await select(page)
                     memory.add(sum(map(len, names)) + _NAME_BYTES * len(names))
                     found += names
             cursor, step = some.stop, 2 * step

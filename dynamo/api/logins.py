@@ -119,8 +119,12 @@ class Logins:
         origin: Origin,
         needs: Sequence[Permission],
         scope: Scope,
+        *,
+        keys: int = 1,
     ) -> Awaitable[None] | None:
         """Check a request that needs these permissions on a scope; with none, only the login.
+
+        It counts as `keys` for the rate limit. A door that knows them only later calls `count`.
 
         Returns None if it may go ahead now. Otherwise the result has to be awaited first.
 
@@ -137,25 +141,33 @@ class Logins:
             if credentials is None:
                 raise NotLoggedIn("this request needs a user and a password")
             if (user := self._recognised(credentials)) is not None:
-                self._authorize(user, needs, scope)
+                self._authorize(user, needs, scope, keys)
             elif not self._is_local_admin(credentials, origin):
-                return self._check_slowly(credentials, origin, needs, scope, is_enforced)
+                return self._check_slowly(credentials, origin, needs, scope, keys, is_enforced)
         except AccessRefused as error:
             self._refuse(error, credentials, origin, is_enforced)
         return None
 
+    def count(self, credentials: Credentials | None, origin: Origin, keys: int) -> None:
+        """Count the keys of a request that is served as a whole or not at all.
+
+        Raises:
+            TooManyRequests: its user is above the rate limit.
+        """
+        if (user := self._limited(credentials)) and (refusal := self._take(user, keys)):
+            self._refuse(refusal, credentials, origin, self.is_required)
+
     def check_rate(
         self, credentials: Credentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
-        """Count each key of a request as a request; `check` has counted the first.
+        """Count the keys of a request that has a result for each; `check` has counted the first.
 
         Returns how many of them are within the user's rate limit, and the refusal of the others.
         """
-        user = self._recognised(credentials) if credentials and self._is_on else None
-        if user is None or not user.info.requests_per_s:
+        if (user := self._limited(credentials)) is None:
             return keys, None
         for allowed in range(1, keys):
-            if refusal := self._take(user):
+            if refusal := self._take(user, 1):
                 self._refused[TooManyRequests] += keys - allowed
                 return (allowed, refusal) if self.is_required else (keys, None)
         return keys, None
@@ -166,6 +178,13 @@ class Logins:
             return True
         user = credentials and self._recognised(credentials)
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
+
+    def _limited(self, credentials: Credentials | None) -> User | None:
+        """The caller, if a rate limit applies."""
+        if credentials is None or not self._is_on:
+            return None
+        user = self._users.get(credentials.user)
+        return self._recognised(credentials) if user and user.info.requests_per_s else None
 
     def _recognised(self, credentials: Credentials) -> User | None:
         user = self._users.get(credentials.user)
@@ -182,6 +201,7 @@ class Logins:
         origin: Origin,
         needs: Sequence[Permission],
         scope: Scope,
+        keys: int,
         is_enforced: bool,
     ) -> None:
         named = self._users.get(credentials.user)
@@ -191,14 +211,14 @@ class Logins:
             # Looked up again, as the user may have been changed meanwhile.
             if (user := self._recognised(credentials)) is None:
                 raise NotLoggedIn("the user or the password is wrong")
-            self._authorize(user, needs, scope)
+            self._authorize(user, needs, scope, keys)
         except AccessRefused as error:
             self._refuse(error, credentials, origin, is_enforced)
         except Overloaded:
             if is_enforced:
                 raise
 
-    def _authorize(self, user: User, needs: Sequence[Permission], scope: Scope) -> None:
+    def _authorize(self, user: User, needs: Sequence[Permission], scope: Scope, keys: int) -> None:
         name = user.info.name
         for permission in needs:
             if not user.may(permission, scope):
@@ -206,13 +226,13 @@ class Logins:
                     f"Permission denied: User '{name}' does not have '{permission}' on"
                     f" {scope_in_words(scope)}"
                 )
-        if user.info.requests_per_s and (refusal := self._take(user)):
+        if user.info.requests_per_s and (refusal := self._take(user, keys)):
             raise refusal
 
-    def _take(self, user: User) -> TooManyRequests | None:
-        """Count a request of a user who has a rate limit."""
+    def _take(self, user: User, keys: int) -> TooManyRequests | None:
+        """Count each key as a request of a user who has a rate limit."""
         name, limit = user.info.name, user.info.requests_per_s
-        if wait_s := self._requests.take(name, limit, self._clock_s()):
+        if keys and (wait_s := self._requests.take(name, limit, self._clock_s(), keys)):
             return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
         return None
 

@@ -186,7 +186,7 @@ class Connection(asyncio.Protocol):
         if self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
 
-    def _send(self, data: bytes) -> None:
+    def _send(self, data: bytes | bytearray) -> None:
         if data and not self._transport.is_closing():
             self._transport.write(data)
 

@@ -1,47 +1,132 @@
-"""The patterns of KEYS and MATCH: `*`, `?`, `[a-z]`, `[^a]`; a backslash quotes. Pure."""
+"""The patterns of KEYS and MATCH: `*`, `?`, `[a-z]`, `[^a]`; a backslash quotes.
+
+The parts between the stars have fixed lengths. The first must begin the name and the last must end
+it. Each other takes its first place for good, since trying later ones takes exponential time. That
+search is linear for plain text; with `?` or `[`, it takes the name's length times the part's.
+"""
 
 import re
-from collections.abc import Callable
+from collections.abc import Collection, Iterable
+from functools import cached_property
 from typing import Final
 
+from dynamo.api.pace import Pace
 from dynamo.resp.replies import Failure
 
 PATTERN_BYTES_MAX: Final = 1024
-"""A match takes up to the length of the name times that of the pattern."""
+
+AT_ONCE_STEPS_MAX: Final = 2**19
+"""For the names of one hash or set, which are matched without a pause."""
+
+_COMPARISONS_PER_STEP: Final = 128
+_COMPILE_STEPS: Final = 32  # for each byte of a pattern
 
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _IN_CLASS: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
-def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    """A function that tells whether a name matches.
+class _Part:
+    """What stands between two stars, or at an end."""
 
-    Raises:
-        Failure: the pattern is too long.
-    """
-    if len(pattern) > PATTERN_BYTES_MAX:
-        raise Failure(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
-    parts = [b""]  # between the stars
-    for token in _TOKEN.finditer(pattern):
-        if token[0] == b"*":
-            parts.append(b"")
-        elif token[0] == b"?":
-            parts[-1] += b"."
-        elif token[3] is None:
-            parts[-1] += _class(token[2], is_negated=bool(token[1]))
-        else:
-            parts[-1] += re.escape(token[3])
-    # A part between two stars takes its first place for good. Trying others takes exponential time.
-    middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1])
-    end = b".*" + parts[-1] if len(parts) > 1 else b""
-    return re.compile(parts[0] + middle + end, re.DOTALL).fullmatch
+    def __init__(self, tokens: list[re.Match[bytes]]) -> None:
+        self.length = len(tokens)
+        is_plain = all(token[3] is not None and token[0] != b"?" for token in tokens)
+        self.comparisons = 1 if is_plain else self.length  # for each byte that is searched
+        self._tokens = tokens
+
+    @cached_property
+    def regex(self) -> re.Pattern[bytes]:
+        """Is compiled only if a name is long enough for the pattern."""
+        return re.compile(b"".join(map(_regex, self._tokens)), re.DOTALL)
 
 
-def _class(inside: bytes, *, is_negated: bool) -> bytes:
+class Pattern:
+    """Selects names, and counts the work in a `Pace`."""
+
+    def __init__(self, text: bytes, pace: Pace) -> None:
+        """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
+        if len(text) > PATTERN_BYTES_MAX:
+            raise Failure(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
+        self._text = text
+        self._pace = pace
+
+    def select(self, names: Collection[bytes]) -> list[bytes]:
+        """The names that match.
+
+        Raises:
+            Failure: that would take too long.
+        """
+        steps = sum(map(self._steps, names))
+        self._pace.steps += len(names)
+        if steps > AT_ONCE_STEPS_MAX:
+            raise Failure(
+                "ERR this pattern takes too long on names of this size;"
+                " use fewer stars, and no ? or [ between two stars"
+            )
+        self._pace.steps += steps
+        return list(filter(self._matches, names))
+
+    async def select_keys(self, names: Iterable[bytes]) -> list[bytes]:
+        """The names that match, with pauses. No key is long enough to need one within it."""
+        found, pace = [], self._pace
+        for name in names:
+            pace.steps += self._steps(name)
+            if self._matches(name):
+                found.append(name)
+            if pace.is_due:
+                await pace.pause()
+        return found
+
+    @cached_property
+    def _parts(self) -> list[_Part]:
+        self._pace.steps += _COMPILE_STEPS * len(self._text)
+        parts: list[list[re.Match[bytes]]] = [[]]
+        for token in _TOKEN.finditer(self._text):
+            if token[0] != b"*":
+                parts[-1].append(token)
+            elif parts[-1] or len(parts) == 1:  # two stars are one
+                parts.append([])
+        return list(map(_Part, parts))
+
+    @cached_property
+    def _length_min(self) -> int:
+        return sum(part.length for part in self._parts)
+
+    @cached_property
+    def _comparisons(self) -> int:
+        return max((part.comparisons for part in self._parts[1:-1]), default=0)
+
+    def _steps(self, name: bytes) -> int:
+        if len(name) < self._length_min:
+            return 1
+        comparisons = self._length_min + len(name) * self._comparisons
+        return len(self._parts) + comparisons // _COMPARISONS_PER_STEP
+
+    def _matches(self, name: bytes) -> bool:
+        if len(name) < self._length_min:
+            return False
+        first, last = self._parts[0], self._parts[-1]
+        if first is last:
+            return first.regex.fullmatch(name) is not None
+        start, end = first.length, len(name) - last.length
+        if not (first.regex.match(name) and last.regex.match(name, end)):
+            return False
+        for part in self._parts[1:-1]:
+            if (found := part.regex.search(name, start, end)) is None:
+                return False
+            start = found.end()
+        return True
+
+
+def _regex(token: re.Match[bytes]) -> bytes:
+    if token[0] == b"?":
+        return b"."
+    if token[3] is not None:
+        return re.escape(token[3])
     ranges = b""
-    for found in _IN_CLASS.finditer(inside):
+    for found in _IN_CLASS.finditer(token[2]):
         ends = b"".join(found.groups(b""))
         ranges += b"\\x%02x-\\x%02x" % (min(ends), max(ends))
     if not ranges:
-        return b"." if is_negated else b"(?!)"
-    return b"[%b%b]" % (b"^" if is_negated else b"", ranges)
+        return b"." if token[1] else b"(?!)"
+    return b"[%b%b]" % (token[1], ranges)

@@ -1,6 +1,6 @@
 """Runs the plans of several commands as one batch of the store."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from dynamo.api.batches import Done, Job, Outcome, failure_of, is_read
 from dynamo.core.datatypes.operations import Operation
@@ -8,11 +8,11 @@ from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, Client, Plan
 from dynamo.resp.failures import reply_to
-from dynamo.resp.replies import Failure, Reply
+from dynamo.resp.replies import Failure, Lazy, Reply
 
 
-async def run(client: Client, plans: Sequence[Plan]) -> list[Reply]:
-    """The reply to each plan. The steps of a plan for one key are one update."""
+async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
+    """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
     if len(plans) == len(plans[0].steps) == 1:  # most batches
         ((key, operation),) = plans[0].steps
         job = key, (operation,)
@@ -21,11 +21,11 @@ async def run(client: Client, plans: Sequence[Plan]) -> list[Reply]:
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
     done = await client.api.batches.run(jobs, TIMEOUT_S, client.memory) if jobs else []
-    replies, at = [], 0
-    for plan, some in zip(plans, of_plans, strict=True):
-        replies.append(_reply(client, plan, some, done[at : at + len(some)]))
-        at += len(some)
-    return replies
+    rest = iter(done)
+    return (
+        _reply(client, plan, some, [next(rest) for _ in some])
+        for plan, some in zip(plans, of_plans, strict=True)
+    )
 
 
 def joined(plans: Sequence[Plan]) -> Plan:
@@ -33,7 +33,7 @@ def joined(plans: Sequence[Plan]) -> Plan:
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         rest = iter(outcomes)
-        return [plan.render([next(rest) for _ in plan.steps]) for plan in plans]
+        return Lazy(len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans))
 
     return Plan([step for plan in plans for step in plan.steps], render)
 

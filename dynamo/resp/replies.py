@@ -1,12 +1,14 @@
 """Replies as Python values, and their bytes in RESP2 and RESP3. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, TypeAlias
 
 _COPIED_BYTES_MAX: Final = 256
 """A longer string stays a piece of its own, so that a reply can be measured before it is made."""
 
+_PIECES_MAX: Final = 1024
 _ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
 
 
@@ -35,8 +37,16 @@ class Members:
     members: Sequence[bytes]
 
 
+@dataclass(frozen=True, slots=True)
+class Lazy:
+    """An array whose elements are rendered one at a time, while it is encoded."""
+
+    count: int
+    elements: Iterator["Reply"]
+
+
 Reply: TypeAlias = (
-    "bytes | int | Status | Failure | Prose | Members | Sequence[Reply]"
+    "bytes | int | Status | Failure | Prose | Members | Lazy | Sequence[Reply]"
     " | Mapping[bytes, Reply] | None"
 )
 
@@ -48,8 +58,24 @@ def quoted(word: bytes) -> str:
     return word[:128].decode("utf-8", "surrogateescape")
 
 
-def encode(reply: Reply, protocol: int, pieces: list[bytes]) -> None:
-    """Append the bytes of a reply in version 2 or 3 of the protocol."""
+def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
+    """The bytes of a reply in version 2 or 3 of the protocol, a few pieces at a time."""
+    pieces: list[bytes] = []
+    is_lazy = type(reply) is Lazy
+    for element in _begin(reply, protocol, pieces):
+        if type(element) is bytes and len(pieces) < _PIECES_MAX and not is_lazy:
+            _begin(element, protocol, pieces)
+            continue
+        if pieces:
+            yield pieces
+            pieces = []
+        yield from encode(element, protocol)
+    if pieces:
+        yield pieces
+
+
+def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
+    """Append a reply without its elements, which are returned."""
     match reply:
         case bytes():
             if len(reply) <= _COPIED_BYTES_MAX:
@@ -68,18 +94,18 @@ def encode(reply: Reply, protocol: int, pieces: list[bytes]) -> None:
         case Prose(text) if protocol == 3:
             pieces.append(b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text))
         case Prose(text):
-            encode(text, protocol, pieces)
+            return (text,)
         case Members(members):
             pieces.append((b"~%d\r\n" if protocol == 3 else b"*%d\r\n") % len(members))
-            for member in members:
-                encode(member, protocol, pieces)
+            return members
+        case Lazy(count, elements):
+            pieces.append(b"*%d\r\n" % count)
+            return elements
         case Mapping():
             count = len(reply)
             pieces.append(b"%%%d\r\n" % count if protocol == 3 else b"*%d\r\n" % (2 * count))
-            for name, value in reply.items():
-                encode(name, protocol, pieces)
-                encode(value, protocol, pieces)
+            return chain.from_iterable(reply.items())
         case _:
             pieces.append(b"*%d\r\n" % len(reply))
-            for element in reply:
-                encode(element, protocol, pieces)
+            return reply
+    return ()

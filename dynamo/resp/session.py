@@ -3,20 +3,23 @@
 Commands that have arrived together are run as one batch, and answered in their order. Those for one
 key keep their order; those for different keys run side by side, so another client may see two keys
 change in another order.
+
+Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
+keys, and if such a command must be refused for load anyway, the connection ends with it.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.users.permissions import Permission
-from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
-from dynamo.resp import plans
+from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
+from dynamo.resp import output, plans
 from dynamo.resp.commands.command import Client, Plan, Words, ready
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
-from dynamo.resp.replies import OK, Failure, Reply, Status, encode
+from dynamo.resp.replies import OK, Failure, Reply, Status
 
 BATCH_MAX: Final = 64
 """Commands of a pipeline that are run together."""
@@ -28,11 +31,11 @@ BEFORE_LOGIN: Final = Limits(words_max=10, bytes_max=4096, line_bytes_max=4096)
 """Enough for HELLO with a user, a password and a name."""
 
 _LINE_BYTES_MAX: Final = 64 * 1024
-_SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for answers
 
 _OF_HTTP: Final = (b"post", b"host:")
 """A web page can make a browser send a request whose body has commands. These come before it."""
 
+_FOR_LOAD: Final = (Overloaded, TooManyRequests)
 _QUEUED: Final = Status(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
@@ -90,7 +93,7 @@ class Session:
         """Whether the client has to log in, and has not."""
         return self._logins.is_required and self._client.credentials is None
 
-    async def answer(self) -> bytes:
+    async def answer(self) -> bytearray:
         """Run the next batch of commands. Returns their replies, which `Client.memory` holds."""
         client, batch = self._client, list[Plan]()
         for _ in range(BATCH_MAX):
@@ -108,13 +111,25 @@ class Session:
                     await check
                 if command.run is not None and self._transaction is None:
                     return await self._answer_alone(command, words)
-                batch.append(self._plan(command, words))
+                plan = self._plan(command, words)
+                self._count(len(plan.steps))
+                batch.append(plan)
             except (Failure, DynamoError) as error:
                 batch.append(ready(plans.failure(client, error)))
                 self._abort(command)
-            if client.is_leaving or not self._parser.has_input:
+                if command and command.changes_connection and isinstance(error, _FOR_LOAD):
+                    client.is_leaving = True
+            if client.is_leaving or client.pace.is_due or not self._parser.has_input:
                 break
-        return self._encoded(await plans.run(client, batch) if batch else (), batch)
+        if client.pace.is_due:
+            await client.pace.pause()
+        return await self._encoded(batch, await plans.run(client, batch) if batch else ())
+
+    async def _encoded(self, batch: Sequence[Plan], replies: Iterable[Reply]) -> bytearray:
+        encoded = await output.encoded(self._client, batch, replies)
+        self.commands += len(batch)
+        self._batch_bytes = 0
+        return encoded
 
     def _next(self) -> Words | None:
         if (words := self._put_back) is not None:
@@ -130,6 +145,7 @@ class Session:
             raise Failure(f"ERR Protocol error: {error}{when}") from None
         if words is not None:
             self._batch_bytes += self._parser.command_bytes
+            self._client.pace.steps += len(words)
         return words
 
     def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
@@ -147,16 +163,21 @@ class Session:
         if not self._checks_logins:
             return None
         scope = _ALL_DATABASES if command.is_for_all else client.database
-        return self._logins.check(client.credentials, client.origin, needs, scope)
+        return self._logins.check(client.credentials, client.origin, needs, scope, keys=0)
 
-    async def _answer_alone(self, command: Command, words: Words) -> bytes:
+    def _count(self, keys: int) -> None:
+        if self._checks_logins:
+            self._logins.count(self._client.credentials, self._client.origin, keys)
+
+    async def _answer_alone(self, command: Command, words: Words) -> bytearray:
         assert command.run is not None
+        self._count(1 if command.needs else 0)
         try:
             reply = await command.run(self._client, words)
         except DynamoError as error:
             error.definite |= Permission.DELETE not in (command.needs or ())  # it only reads
             raise
-        return self._encoded([reply], [ready(reply)])
+        return await self._encoded([ready(reply)], [reply])
 
     # -- MULTI -----------------------------------------------------------------------------------
 
@@ -219,24 +240,3 @@ class Session:
             except (Failure, DynamoError) as error:
                 all_plans.append(ready(plans.failure(self._client, error)))
         return plans.joined(all_plans)
-
-    # -- replies ---------------------------------------------------------------------------------
-
-    def _encoded(self, replies: Sequence[Reply], batch: Sequence[Plan]) -> bytes:
-        """The bytes of replies. From here on they take the memory of the values that were read."""
-        client, pieces = self._client, list[bytes]()
-        client.memory.release()
-        for reply, plan in zip(replies, batch, strict=True):
-            start = len(pieces)
-            encode(reply, client.protocol, pieces)
-            if (size_bytes := sum(map(len, pieces[start:]))) <= _SMALL_BYTES:
-                continue
-            try:
-                client.memory.add(size_bytes)
-            except DynamoError as error:
-                del pieces[start:]
-                doubt = OutcomeUnknown(f"the command was run, but {error}")
-                encode(plans.failure(client, doubt if plans.writes(plan) else error), 2, pieces)
-        self.commands += len(replies)
-        self._batch_bytes = 0
-        return b"".join(pieces)

@@ -17,13 +17,17 @@ class Rates:
         self._period_s = period_s
         self._full_at_s: dict[Hashable, float] = {}
 
-    def take(self, subject: Hashable, count: int, now_s: float) -> float:
-        """Count an event and return 0, or refuse it and return the seconds until one is allowed."""
+    def take(self, subject: Hashable, count: int, now_s: float, events: int = 1) -> float:
+        """Count events and return 0, or refuse them and return the seconds until one is allowed.
+
+        If one is allowed, all are, and later ones wait for longer. Otherwise more than `count` at
+        once could never happen.
+        """
         before_s = max(self._full_at_s.pop(subject, now_s), now_s)
-        after_s = before_s + self._period_s / count
-        wait_s = after_s - now_s - self._period_s
+        share_s = self._period_s / count
+        wait_s = before_s + share_s - now_s - self._period_s
         is_allowed = wait_s < 1e-9  # the sum of `count` shares may be rounded up
-        self._full_at_s[subject] = after_s if is_allowed else before_s
+        self._full_at_s[subject] = before_s + events * share_s if is_allowed else before_s
         if len(self._full_at_s) > SUBJECTS_MAX:
             del self._full_at_s[next(iter(self._full_at_s))]
         return 0.0 if is_allowed else wait_s

@@ -88,12 +88,15 @@ def scan(kind: Kind) -> Planner:
     def plan(client: Client, words: Words) -> Plan:
         cursor_of(words[2])
         try:
-            options = scan_options(words[3:], takes_type=False)
+            options = scan_options(client, words[3:], takes_type=False)
         except Failure as failure:
             return if_present(kind, failure, [b"0", []])(client, words)
 
         def render(node: Node, _: Words) -> Reply:
-            names = sorted(filter(options.matches, node.children))
+            try:
+                names = sorted(options.pattern.select(node.children))
+            except Failure as failure:
+                return failure.with_traceback(None)
             if kind is Kind.SET:
                 return [b"0", names]
             return [b"0", [word for name in names for word in (name, node.children[name].text)]]

@@ -1,7 +1,7 @@
 """What a command is, and what the functions of all commands share."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from msgspec import Struct
@@ -11,8 +11,9 @@ from dynamo.api.api import Api
 from dynamo.api.batches import LOOK, Outcome
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import Credentials, Origin
+from dynamo.api.pace import Pace
 from dynamo.core.datatypes.content import Kind, Node, parse_number
-from dynamo.core.datatypes.operations import Operation, Refusal
+from dynamo.core.datatypes.operations import Operation, Refusal, Result
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
 from dynamo.resp.replies import Failure, Reply
 
@@ -21,6 +22,8 @@ TIMEOUT_S: Final = 4.0
 
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
+
+_DECODED_BYTES_PER_STEP: Final = 32
 
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
@@ -43,6 +46,7 @@ class Client:
     database: Bucket = DATABASES[0]
     credentials: Credentials | None = None
     is_leaving: bool = False
+    pace: Pace = field(default_factory=Pace)
 
     def key(self, name: bytes) -> Key:
         """A key of the selected database.
@@ -89,9 +93,15 @@ def on_key(
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
         (outcome,) = outcomes
+        _count_decoding(client, outcome)
         return render(outcome) if outcome.refusal is None else Failure(_REFUSALS[outcome.refusal])
 
     return Plan([(client.key(name), operation)], rendered)
+
+
+def _count_decoding(client: Client, outcome: Outcome) -> None:
+    if isinstance(outcome, Result):
+        client.pace.steps += len(outcome.packed) // _DECODED_BYTES_PER_STEP
 
 
 def number_of(outcome: Outcome) -> Reply:
@@ -104,6 +114,7 @@ def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
 
     def plan(client: Client, words: Words) -> Plan:
         def rendered(outcomes: Sequence[Outcome]) -> Reply:
+            _count_decoding(client, outcomes[0])
             found = outcomes[0].found
             if found is not None and found.kind is not kind:
                 return Failure(_WRONG_TYPE)

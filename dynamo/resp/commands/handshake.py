@@ -8,7 +8,7 @@ from dynamo.api.logins import Credentials
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.resp.commands.command import SYNTAX, Client, Plan, Words, integer, ready, wrong_count
-from dynamo.resp.patterns import matcher
+from dynamo.resp.patterns import Pattern
 from dynamo.resp.replies import OK, Failure, Prose, Reply, Status, quoted
 from dynamo.version import VERSION
 
@@ -46,7 +46,7 @@ async def hello(client: Client, words: Words) -> Reply:
             raise Failure(f"ERR Syntax error in HELLO option '{quoted(words[at])}'")
     if login is not None:
         await _log_in(client, *login)
-    elif check := client.api.logins.check(client.credentials, client.origin, (), ANY):
+    elif check := client.api.logins.check(client.credentials, client.origin, (), ANY, keys=0):
         await check
     client.protocol, client.name = protocol, name
     return {
@@ -81,7 +81,7 @@ async def _log_in(client: Client, user: bytes, password: bytes) -> None:
         return
     credentials = Credentials(quoted(user), password)
     try:
-        if check := logins.check(credentials, client.origin, (), ANY):
+        if check := logins.check(credentials, client.origin, (), ANY, keys=0):
             await check
     except NotLoggedIn:
         raise Failure(_WRONG_PASSWORD) from None
@@ -136,12 +136,13 @@ def info(client: Client, words: Words) -> Plan:
     return ready(Prose("\r\n".join(texts).encode()))
 
 
-def config_get(_: Client, words: Words) -> Plan:
+def config_get(client: Client, words: Words) -> Plan:
     """CONFIG GET pattern [pattern ...]."""
     if len(words) > 2 + 16:
         raise Failure("ERR CONFIG GET takes at most 16 patterns")
-    found = [name for word in words[2:] for name in filter(matcher(word.lower()), _SETTINGS)]
-    return ready({name: _SETTINGS[name] for name in found})
+    patterns = [Pattern(word.lower(), client.pace) for word in words[2:]]
+    found = (name for pattern in patterns for name in pattern.select(_SETTINGS))
+    return Plan((), lambda _: {name: _SETTINGS[name] for name in found})
 
 
 def set_name(client: Client, words: Words) -> Plan:

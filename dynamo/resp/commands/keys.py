@@ -1,14 +1,13 @@
 """Commands for keys of any kind, and for whole databases."""
 
 import re
-from collections.abc import Callable
 from typing import NamedTuple
 
 from dynamo.api.batches import LOOK, Outcome
 from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes.operations import Delete
 from dynamo.resp.commands.command import SYNTAX, TIMEOUT_S, Client, Plan, Words, integer, on_key
-from dynamo.resp.patterns import matcher
+from dynamo.resp.patterns import Pattern
 from dynamo.resp.replies import OK, Failure, Reply, Status, quoted
 
 
@@ -16,7 +15,7 @@ class ScanOptions(NamedTuple):
     """The options of SCAN, HSCAN and SSCAN; `kind` is None for any."""
 
     count_min: int
-    matches: Callable[[bytes], object]
+    pattern: Pattern
     kind: str | None
 
 
@@ -52,9 +51,9 @@ async def rename(client: Client, words: Words) -> Reply:
 async def scan(client: Client, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
     cursor = cursor_of(words[1])
-    count, matches, kind = scan_options(words[2:], takes_type=True)
-    databases = client.api.databases
-    cursor, names = await databases.scan(client.database, cursor, count, matches, client.memory)
+    count, pattern, kind = scan_options(client, words[2:], takes_type=True)
+    databases, select = client.api.databases, pattern.select_keys
+    cursor, names = await databases.scan(client.database, cursor, count, select, client.memory)
     if kind is not None:
         names = await databases.of_kind(client.database, names, kind)
     return [b"%d" % cursor, names]
@@ -62,8 +61,8 @@ async def scan(client: Client, words: Words) -> Reply:
 
 async def keys(client: Client, words: Words) -> Reply:
     """KEYS pattern."""
-    matches = matcher(words[1])
-    _, names = await client.api.databases.scan(client.database, 0, None, matches, client.memory)
+    select = Pattern(words[1], client.pace).select_keys
+    _, names = await client.api.databases.scan(client.database, 0, None, select, client.memory)
     return names
 
 
@@ -88,7 +87,7 @@ def cursor_of(word: bytes) -> int:
     return int(word or 0) % 2**64
 
 
-def scan_options(words: Words, *, takes_type: bool) -> ScanOptions:
+def scan_options(client: Client, words: Words, *, takes_type: bool) -> ScanOptions:
     """Parse the options after a cursor."""
     count, pattern, kind = 10, b"*", None
     for at in range(0, len(words), 2):
@@ -101,4 +100,4 @@ def scan_options(words: Words, *, takes_type: bool) -> ScanOptions:
                 kind = quoted(value.lower())
             case _:
                 raise Failure(SYNTAX)
-    return ScanOptions(count, matcher(pattern), kind)
+    return ScanOptions(count, Pattern(pattern, client.pace), kind)

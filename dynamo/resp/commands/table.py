@@ -22,6 +22,7 @@ class Command(NamedTuple):
         run: carries it out alone.
         reads_with: an option with which it also needs `riak_kv.get`, and its first place.
         is_for_all: it needs its permissions on all databases.
+        changes_connection: it changes what later commands mean.
     """
 
     name: str
@@ -31,6 +32,7 @@ class Command(NamedTuple):
     run: Runner | None = None
     reads_with: tuple[bytes, int] | None = None
     is_for_all: bool = False
+    changes_connection: bool = False
 
     def needs_for(self, words: Words) -> Sequence[Permission]:
         """The permissions for these arguments."""
@@ -49,10 +51,10 @@ _DELETE: Final = (Permission.DELETE,)
 _LIST: Final = (Permission.LIST_KEYS,)
 
 COMMANDS: Final = (
-    Command("hello", -1, _ANYONE, run=handshake.hello),
-    Command("auth", -2, _ANYONE, run=handshake.auth),
+    Command("hello", -1, _ANYONE, run=handshake.hello, changes_connection=True),
+    Command("auth", -2, _ANYONE, run=handshake.auth, changes_connection=True),
     Command("quit", -1, _ANYONE),
-    Command("select", 2, _LOGIN, run=handshake.select),
+    Command("select", 2, _LOGIN, run=handshake.select, changes_connection=True),
     Command("ping", -1, _LOGIN, handshake.ping),
     Command("echo", 2, _LOGIN, handshake.ping),
     Command("time", 1, _LOGIN, handshake.time),
@@ -63,7 +65,7 @@ COMMANDS: Final = (
     Command("client|id", 2, _LOGIN, lambda client, _: ready(client.number)),
     Command("config|get", -3, _LOGIN, handshake.config_get),
     Command("command|docs", -2, _LOGIN, lambda _, __: ready({})),
-    Command("multi", 1, _LOGIN),
+    Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", 1, _LOGIN),
     Command("discard", 1, _LOGIN),
     # strings and counters

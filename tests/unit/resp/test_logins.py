@@ -3,8 +3,10 @@
 import pytest
 
 from dynamo.api.logins import Origin
+from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
+from dynamo.errors import Overloaded
 from dynamo.resp import connection
 from dynamo.resp.commands.table import COMMANDS
 from tests.unit.resp.talk import CLOSED, door
@@ -129,3 +131,45 @@ async def test_a_password_from_another_machine_needs_tls(monkeypatch):
 async def test_a_trial_serves_what_it_would_refuse():
     async with door(logins="trial") as at:
         assert await at.talk.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]
+
+
+async def test_a_user_above_its_rate_can_still_change_what_later_commands_mean():
+    async with door(logins="required") as at:
+        login = await user(at, "web", [GET, PUT], "", requests_per_s=1)
+        await at.talk.pipeline(("AUTH", *login), ("MGET", *range(100)))
+        assert code(await at.talk.ask("GET", "k")) == "TRYAGAIN"
+        changes = [("AUTH", *login), ("HELLO", 2), ("SELECT", 3), ("MULTI",), ("SET", "k", 1)]
+        assert not any(map(code, await at.talk.pipeline(*changes, ("DISCARD",))))
+
+
+@pytest.mark.parametrize(
+    "many",
+    [
+        [("MSET", *range(200))],
+        [("MGET", *range(100))],
+        [("DEL", *range(100))],
+        [("EXISTS", *["k"] * 100)],
+        [("MULTI",), *[("INCR", "k")] * 100, ("EXEC",)],
+    ],
+    ids=lambda many: many[0][0],
+)
+async def test_each_key_counts_for_the_rate_limit_and_a_command_is_refused_whole(many):
+    async with door(logins="required") as at, at.another() as owner:
+        await owner.ask("AUTH", "local-admin", "of this start")
+        await at.talk.ask("AUTH", *await user(at, "web", [GET, PUT, DELETE], requests_per_s=3))
+        assert not any(map(code, await at.talk.pipeline(*many)))
+        await owner.ask("FLUSHDB")
+        *queued, last = await at.talk.pipeline(*many)
+        assert (any(map(code, queued)), code(last)) == (False, "TRYAGAIN")
+        assert await owner.ask("DBSIZE") == 0
+
+
+async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch):
+    async def overloaded(*_):
+        raise Overloaded("too many passwords are being checked")
+
+    async with door(logins="required") as at:
+        await at.talk.ask("AUTH", *await user(at, "first", [PUT]))
+        monkeypatch.setattr(PasswordChecks, "learn", overloaded)
+        refused, written = await at.talk.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))
+        assert (code(refused), written) == ("TRYAGAIN", CLOSED)

@@ -4,7 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.resp.patterns import matcher
+from dynamo.api.pace import Pace
+from dynamo.resp.patterns import Pattern
+
+
+def matcher(text):
+    return lambda name: Pattern(text, Pace()).select([name])
 
 
 @given(
@@ -33,7 +38,7 @@ def test_quotes_and_odd_classes_are_those_of_redis(pattern, yes, no):
 
 @given(st.text("[]^-\\*?a(").map(str.encode) | st.binary())
 def test_any_bytes_are_a_pattern(pattern):
-    assert matcher(b"x" + pattern)(b"y") is None
+    assert matcher(b"x" + pattern)(b"y" * 64) == []
 
 
 @pytest.mark.timeout(20)

@@ -1,0 +1,46 @@
+"""Makes the bytes of a batch's replies, and counts their memory and their work as they grow.
+
+A few bytes can ask for a large reply many times over, as SMEMBERS in a MULTI does. So replies are
+rendered one at a time, and each piece is counted before it is copied.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Final
+
+from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
+from dynamo.resp import plans
+from dynamo.resp.commands.command import Client, Plan
+from dynamo.resp.replies import Reply, encode
+
+REPLY_STEPS_MAX: Final = 2**22
+"""The work for one reply, also for that of an EXEC; see `Pace`."""
+
+_SMALL_BYTES: Final = 256  # a reply that is sent even if there is no room for answers
+_COPIED_BYTES_PER_STEP: Final = 1024
+
+
+async def encoded(client: Client, batch: Sequence[Plan], replies: Iterable[Reply]) -> bytearray:
+    """The bytes of the replies. In `Client.memory` they take the place of the values read."""
+    output, memory, pace = bytearray(), client.memory, client.pace
+    for plan, reply in zip(batch, replies, strict=True):
+        start, steps_max = len(output), pace.steps + REPLY_STEPS_MAX
+        try:
+            for pieces in encode(reply, client.protocol):
+                size_bytes = sum(map(len, pieces))
+                pace.steps += len(pieces) + size_bytes // _COPIED_BYTES_PER_STEP
+                if pace.steps > steps_max:
+                    raise BadRequest("the reply takes too much work; ask for less at once")
+                end = len(output) + size_bytes
+                if end - start > _SMALL_BYTES and end > memory.size_bytes:
+                    memory.add(end - memory.size_bytes)
+                for piece in pieces:
+                    output += piece
+                if pace.is_due:
+                    await pace.pause()
+        except DynamoError as error:
+            doubt = OutcomeUnknown(f"the command was run, but {error}")
+            failure = plans.failure(client, doubt if plans.writes(plan) else error)
+            output[start:] = b"".join(chain.from_iterable(encode(failure, client.protocol)))
+    memory.shrink_to(len(output))
+    return output
