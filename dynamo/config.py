@@ -266,8 +266,9 @@ class NodeConfig:
             take TLS besides plain connections.
         peer_tls: how a node with `certs_dir` talks to other nodes. "require": only with TLS.
             "offer": it dials with TLS, and takes both. "accept": it dials without, and takes both.
-        http_cert: a PEM file with a key and its certificates, which clients are shown instead of
-            the node's own; relative like `certs_dir`.
+        http_cert: a PEM file with the certificates that clients are shown instead of the node's
+            own; relative like `certs_dir`.
+        http_key: the PEM file with the key of `http_cert`, unless that file has the key too.
         durability: when a write counts as durable. "fsync": when it is on disk. "os": when the
             operating system has it, so it survives the end of the process, but not of the machine.
         map_bytes_max: the largest size of the store, in bytes. The default leaves it to the disk.
@@ -331,6 +332,7 @@ class NodeConfig:
     certs_dir: _OptionalPath = ""
     peer_tls: _PeerTls = "require"
     http_cert: _OptionalPath = ""
+    http_key: _OptionalPath = ""
     durability: _Durability = "fsync"
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
@@ -398,6 +400,8 @@ class NodeConfig:
     def _check_locks(self) -> None:
         if self.peer_tls != "require" and not self.certs_dir:
             raise ConfigError(f"[node] peer_tls is {self.peer_tls!r}, but needs certs_dir")
+        if self.http_key and not self.http_cert:
+            raise ConfigError("[node] http_key is set, but needs http_cert")
         if self.logins == "required" and self.has_open_peer_port:
             raise ConfigError(
                 '[node] logins is "required", but needs certs_dir and peer_tls = "require":'

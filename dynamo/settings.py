@@ -51,7 +51,15 @@ OWN: Final = (
 )
 
 # Release 0.1.0 refuses a file with one of these, so they are written only if they are set.
-_NEWER: Final = ("redis_port", "logins", "certs_dir", "peer_tls", "http_cert", "machine")
+_NEWER: Final = (
+    "redis_port",
+    "logins",
+    "certs_dir",
+    "peer_tls",
+    "http_cert",
+    "http_key",
+    "machine",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,7 +93,7 @@ def _of_node(path: Path, tables: Mapping[str, _Raw]) -> Settings:
     cluster = _cluster(path, tables["cluster"])
     node = _convert(path, "node", tables["node"], NodeConfig)
     node = replace(node, data_dir=path.parent / node.data_dir)
-    for name in ("certs_dir", "http_cert"):
+    for name in ("certs_dir", "http_cert", "http_key"):
         if given := getattr(node, name):
             if (path.parent / given).resolve().is_relative_to(node.data_dir.resolve()):
                 raise ConfigError(

@@ -24,6 +24,7 @@ from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.reports.shared import Shared
+from dynamo.tls.certificates import Certificates
 
 FRESH_S: Final = {
     "health": 1.8,
@@ -48,7 +49,8 @@ class Admin:
         of_cluster: by name, the functions that make the reports about the whole cluster.
     """
 
-    def __init__(self, node: Node, buckets: Buckets) -> None:
+    def __init__(self, node: Node, buckets: Buckets, certificates: Certificates | None) -> None:
+        self._certificates = certificates
         self._node = node
         self._view = node.view
         self._buckets = buckets
@@ -78,7 +80,7 @@ class Admin:
             return "the node is starting or stopping"
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
-        return ""
+        return self._certificates.lapse() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:
         """The verdict; None while this node does not serve, or has too many inquiries."""

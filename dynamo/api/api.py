@@ -80,7 +80,7 @@ class Api:
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.identified = node.request_log.identified
         self.cluster = Cluster(node)
-        self.admin = Admin(node, self.buckets)
+        self.admin = Admin(node, self.buckets, certificates)
         self.dumps = Dumps(node)
         self._passwords = PasswordChecks(secret_bytes)
         self.users = Users(node, self._passwords, secret_bytes)

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
+from dynamo.core.ids import NodeId
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.vitals import RECENT_MIN, NodeHealth, Vitals
 from dynamo.core.reports.wording import listed, many, subject, them
@@ -13,6 +14,10 @@ STALLED_S: Final = 1.5
 SLOW_MS: Final = 250
 CLOCK_ERROR_S_MAX: Final = 1.0
 CERTIFICATE_DAYS_MIN: Final = 30
+
+_RENEW: Final = (
+    "Renew it with `dynamo cert create`, or replace `http_cert`. The node's log says which."
+)
 
 _MEDIAN_REQUESTS_S_MIN: Final = 0.5
 """The median of fewer requests says too little about a node."""
@@ -213,21 +218,38 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
         )
 
 
+def uncertified(seen: Evidence) -> set[NodeId]:
+    """The nodes of which a certificate has expired."""
+    return seen.where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
+
+
+def expired_certificates(seen: Evidence) -> Iterator[Finding]:
+    """Certificates that have expired. Nodes that seem to be away may only be refused for that."""
+    if expired := uncertified(seen):
+        yield Finding(
+            Tone.BAD,
+            "A certificate has expired",
+            f"The certificate of {listed(expired)} has expired.",
+            "No. New connections with TLS fail.",
+            _RENEW,
+        )
+
+
 def certificates(seen: Evidence) -> Iterator[Finding]:
     """Certificates that expire soon, and new ones that cannot be used."""
     wait = "No. With an expired certificate a node gets no new connections."
-    to_do = "Make new ones with `dynamo cert create`; the node's log says what it refuses."
     days = {
-        node: max(vitals.certificate_left_s, 0) // 86_400
+        node: vitals.certificate_left_s // 86_400
         for node, vitals in seen.vitals.items()
         if vitals.certificate_left_s is not None
     }
-    if due := {node: left for node, left in days.items() if left < CERTIFICATE_DAYS_MIN}:
+    if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
         left = many(min(due.values()), "whole day is", "whole days are")
         said = f"{subject(due, 'needs', 'need')} a new certificate: {left} left."
-        yield Finding(Tone.WARN, "A certificate expires", said, wait, to_do, presses=True)
+        yield Finding(Tone.WARN, "A certificate expires", said, wait, _RENEW, presses=True)
     if refusing := seen.where(lambda vitals: vitals.certificate_is_refused):
         said = f"{listed(refusing)} cannot use the new certificate files, only the old ones."
+        to_do = f"Read in the log of {listed(refusing)} what is wrong with the files."
         yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do, presses=True)
 
 

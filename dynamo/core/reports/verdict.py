@@ -68,6 +68,7 @@ def judge(situation: Situation) -> Verdict:
     outlook = Outlook(seen)
     # Causes come before their effects; this order decides between equally urgent findings.
     findings = [
+        *node_rules.expired_certificates(seen),
         *replica_rules.missing_replicas(seen, outlook),
         *replica_rules.shared_machines(seen),
         *node_rules.disks(seen),
@@ -113,6 +114,8 @@ def _clients(seen: Evidence, outlook: Outlook) -> str:
     requests = seen.total(lambda vitals: vitals.recent.requests)
     failed = seen.total(lambda vitals: vitals.recent.failed)
     counted = f"{failed:,} of {many(requests, 'request')} failed {node_rules.LATELY}."
+    if expired := node_rules.uncertified(seen):
+        return f"Yes: {listed(expired)} cannot be reached with TLS."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if failed > node_rules.NOTICED_SHARE * requests:

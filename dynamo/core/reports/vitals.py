@@ -80,7 +80,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         awaited: the nodes that it has to reach before it votes and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
         is_unprotected: other machines reach a port of it that needs no login or certificate.
-        certificate_left_s: until its certificate expires; null without one.
+        certificate_left_s: until its first certificate expires, negative after; null without one.
         certificate_is_refused: its new certificate files are not usable.
     """
 

@@ -1,14 +1,17 @@
 """A node runs only with certificates that work, and takes up new ones without a restart."""
 
 import asyncio
+import shutil
 import ssl
 import stat
+import time
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from dynamo.advice import about_open_ports
+from dynamo.api.api import Api
 from dynamo.cli import main
 from dynamo.config import NodeConfig
 from dynamo.core.figures import named
@@ -70,7 +73,7 @@ def test_a_node_does_not_start_with_a_certificate_that_peers_would_refuse(tmp_pa
         loaded(issued(tmp_path, "n1", **how))
 
 
-@pytest.mark.parametrize("damage", ["half", "missing", "of n2", "other authority"])
+@pytest.mark.parametrize("damage", ["half", "missing", "of n2", "other authority", "its folder"])
 def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_come(tmp_path, damage):
     file = issued(tmp_path / "certs", "n1", days_ago=790) / "node.pem"
     certificates = loaded(file.parent)
@@ -84,6 +87,8 @@ def test_unusable_new_files_leave_the_old_certificate_in_use_until_good_ones_com
             (issued(tmp_path / "certs", "n2") / "node.pem").replace(file)
         case "other authority":
             (issued(tmp_path / "other", "n1") / "node.pem").replace(file)
+        case "its folder":
+            shutil.copytree(issued(tmp_path / "other", "n1"), file.parent, dirs_exist_ok=True)
     certificates.look()
     figures = named(certificates.figures())
     assert certificates.contexts is before
@@ -109,12 +114,92 @@ def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(t
     assert named(loaded(folder).figures())["certificate_expires_seconds"] < 101 * 86400
 
 
+def days_left(certificates):
+    return round(named(certificates.figures())["certificate_expires_seconds"] / 86400)
+
+
+def test_an_authority_is_changed_without_a_restart_if_it_is_trusted_first(tmp_path):
+    folder, new = issued(tmp_path / "old", "n1", days_ago=700), issued(tmp_path / "new", "n1")
+    certificates = loaded(folder)
+    (folder / "ca.pem").write_text((new / "ca.pem").read_text() + (folder / "ca.pem").read_text())
+    certificates.look()
+    assert days_left(certificates) == 100
+    shutil.copytree(new, folder, dirs_exist_ok=True)
+    certificates.look()
+    assert days_left(certificates) == 800
+
+
+def test_an_expired_authority_that_vouches_for_nothing_does_not_count(tmp_path):
+    folder, past = issued(tmp_path / "new", "n1"), issued(tmp_path / "old", "n1", days_ago=4000)
+    (folder / "ca.pem").write_text((past / "ca.pem").read_text() + (folder / "ca.pem").read_text())
+    assert days_left(loaded(folder)) == 800
+
+
+def test_the_certificate_for_clients_is_watched_and_not_replaced_by_an_expired_one(
+    tmp_path, caplog
+):
+    public = issued(tmp_path / "public", "www", days_ago=798) / "node.pem"
+    certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
+    issued(tmp_path / "public", "www", days_ago=801)
+    certificates.look()
+    assert (days_left(certificates), certificates.lapse()) == (2, "")
+    assert [(one.levelname, getattr(one, "file", None)) for one in caplog.records] == [
+        ("ERROR", None),
+        ("WARNING", public),
+    ]
+
+
+def test_a_node_starts_with_an_expired_certificate_for_clients_and_renews_its_own(tmp_path):
+    public = issued(tmp_path / "public", "www", days_ago=801) / "node.pem"
+    certificates = loaded(issued(tmp_path / "certs", "n1"), http_cert=str(public))
+    before = certificates.contexts
+    issued(tmp_path / "certs", "n1")
+    certificates.look()
+    assert certificates.contexts is not before
+    assert "http_cert" in certificates.lapse()
+
+
+def test_key_and_certificate_may_be_in_separate_files_and_a_new_key_is_noticed(tmp_path):
+    def write_secret(days_ago, names):
+        folder = issued(tmp_path / "certs", "n1", days_ago=days_ago)
+        key, head, rest = (folder / "node.pem").read_text().partition("-----BEGIN CERT")
+        texts = {"tls.key": key, "tls.crt": head + rest, "ca.crt": (folder / "ca.pem").read_text()}
+        for name in names:
+            (tmp_path / name).write_text(texts[name])
+
+    write_secret(700, ["tls.key", "tls.crt", "ca.crt"])
+    files = {"http_cert": str(tmp_path / "tls.crt"), "http_key": str(tmp_path / "tls.key")}
+    certificates = loaded(tmp_path, "n1", **files)
+    write_secret(0, ["tls.key"])
+    certificates.look()
+    assert named(certificates.figures())["certificate_files_refused"] == 1
+    write_secret(0, ["tls.key", "tls.crt"])
+    certificates.look()
+    assert days_left(certificates) == 800
+
+
+async def test_a_node_is_not_ready_from_the_expiry_of_its_certificate_until_the_renewal(tmp_path):
+    ahead_s = 0
+    folder = issued(tmp_path, "n1", days_ago=799)
+    certificates = loaded(folder, wall_ms=lambda: int((time.time() + ahead_s) * 1000))
+    async with running() as node:
+        admin = Api(node, certificates=certificates).admin
+        assert not admin.unready()
+        ahead_s = 2 * 86400
+        assert "expired" in admin.unready()
+        issued(tmp_path, "n1")
+        certificates.look()
+        assert not admin.unready()
+
+
 @pytest.mark.parametrize(
     ("lines", "cause"),
     [
         ('peer_tls = "offer"', "needs certs_dir"),
         ('logins = "required"\nrpc_host = "10.0.0.1"', "pose as a node"),
         ('certs_dir = "data/certs"', "backups"),
+        ('http_cert = "tls.crt"\nhttp_key = "data/tls.key"', "backups"),
+        ('http_key = "tls.key"', "needs http_cert"),
     ],
 )
 def test_settings_that_would_protect_nothing_are_refused(tmp_path, lines, cause):

@@ -59,6 +59,7 @@ CASES = {
     "stranger": (situation(n2={"strangers": ["n3"]}), "warn", ["another cluster", "n3"]),
     "restarted": (situation(n2={"awaited": ["n4"]}), "ok", ["3 live"]),
     "certificate": (situation(n2={"certificate_left_s": 29 * 86_400}), "warn", ["n2", "29"]),
+    "expired certificate": (situation(n2={"certificate_left_s": -1}), "bad", ["n2", "expired"]),
     "fresh certificate": (situation(n2={"certificate_left_s": 30 * 86_400}), "ok", ["3 live"]),
     "bad certificate": (situation(n2={"certificate_is_refused": True}), "warn", ["n2"]),
     "twice": (with_n4(duplicate="b:1"), "bad", ["n4", "twice"]),

@@ -1,0 +1,165 @@
+"""Turns the files that a node's settings name into TLS contexts.
+
+The node shakes hands with itself by the files of `certs_dir`. That one check finds half a file, a
+key of another certificate, a certificate that its authority did not issue, and the wrong date.
+"""
+
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from dynamo.config import NodeConfig
+from dynamo.errors import ConfigError
+from dynamo.tls.names import CA_FILE, NODE_FILE, uri_in
+
+RENEW: Final = "`dynamo cert create` makes and renews certificates"
+
+_SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
+"""The names in a Kubernetes secret of cert-manager."""
+
+
+class Files(NamedTuple):
+    """Where a certificate is. `key` may be the same file; only `certs_dir` has an `authority`."""
+
+    certificate: Path
+    key: Path
+    authority: Path | None = None
+
+
+class Shown(NamedTuple):
+    """A certificate that the node shows.
+
+    Attributes:
+        file: where it was read from.
+        valid_from_s: with `valid_until_s`, when it and its issuers are valid, in Unix time.
+        valid_until_s: see there.
+        vouching: the public keys of its chain.
+        trusted: the public keys of the authorities that the node trusts with it.
+    """
+
+    file: Path
+    valid_from_s: float
+    valid_until_s: float
+    vouching: frozenset[bytes]
+    trusted: frozenset[bytes]
+
+    def lapse(self, now_s: float) -> str:
+        """Why it is refused at this time; "" if it is valid."""
+        if now_s < self.valid_from_s:
+            return "is not yet valid"
+        return "has expired" if now_s >= self.valid_until_s else ""
+
+
+class Contexts(NamedTuple):
+    """What follows from the files.
+
+    Attributes:
+        shown: the certificates, by the setting that names them.
+        for_clients: for connections from clients.
+        for_peers: for those from other nodes; None without `certs_dir`.
+        to_peers: for those to other nodes; None too.
+    """
+
+    shown: Mapping[str, Shown]
+    for_clients: ssl.SSLContext
+    for_peers: ssl.SSLContext | None = None
+    to_peers: ssl.SSLContext | None = None
+
+
+def files_of(config: NodeConfig) -> dict[str, Files]:
+    """The files of a node, by the setting that names them. Clients are shown the last."""
+    found = {}
+    if config.certs_dir:
+        home = Path(config.certs_dir)
+        found["certs_dir"] = Files(home / NODE_FILE, home / NODE_FILE, home / CA_FILE)
+        with suppress(OSError):  # reading them says what is wrong
+            if not (home / NODE_FILE).exists() and (home / _SEPARATE_FILES[0]).exists():
+                found["certs_dir"] = Files(*(home / name for name in _SEPARATE_FILES))
+    if config.http_cert:
+        found["http_cert"] = Files(
+            Path(config.http_cert), Path(config.http_key or config.http_cert)
+        )
+    return found
+
+
+def read_contexts(named: Mapping[str, Files], uri: str) -> Contexts:
+    """The contexts of the node with this name, from `files_of`.
+
+    Raises:
+        ConfigError: the files are not usable.
+    """
+    shown = {}
+    of_peers: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = None, None
+    for setting, files in named.items():
+        with _explained(setting, files):
+            if files.authority:
+                of_peers = _of_peers(files, uri)
+            for_clients = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_2)
+            shown[setting] = _shown(files)
+    return Contexts(shown, for_clients, *of_peers)
+
+
+def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) -> ssl.SSLContext:
+    context = ssl.SSLContext(side)
+    context.minimum_version = version_min
+    # Without a password, OpenSSL would ask for one on the terminal.
+    context.load_cert_chain(files.certificate, files.key, password="")
+    return context
+
+
+def _of_peers(files: Files, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    server = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_3)
+    client = _context(ssl.PROTOCOL_TLS_CLIENT, files, ssl.TLSVersion.TLSv1_3)
+    for context in (server, client):
+        context.check_hostname = False  # the handshake between nodes checks the node's name
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(files.authority)
+    server.num_tickets = 0  # each connection shows its certificate anew
+    if (proven := uri_in(_shown_in_handshake(client, server))) != uri:
+        raise ConfigError(
+            f"[node] certs_dir: {files.certificate} is of {proven or 'no node'}, but this node is"
+            f" {uri}; copy its own folder there. {RENEW}"
+        )
+    return server, client
+
+
+def _shown_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> Mapping[str, Any]:
+    """The certificate of the server, after a handshake in memory.
+
+    Raises:
+        ssl.SSLError: one side refuses the other.
+    """
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    asking, answering = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    for side in (asking, answering) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    return asking.getpeercert() or {}
+
+
+def _shown(files: Files) -> Shown:
+    from dynamo.tls import chains  # slow to import, and an open cluster does not need it
+
+    trusted = chains.read_certificates(files.authority) if files.authority else []
+    chain = chains.chain_of([*chains.read_certificates(files.certificate), *trusted])
+    keys = chains.keys_of(chain), chains.keys_of(trusted)
+    return Shown(files.certificate, *chains.validity_s(chain), *keys)
+
+
+@contextmanager
+def _explained(setting: str, files: Files) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, ValueError) as error:
+        why = getattr(error, "verify_message", "") or "a key or certificate is missing or damaged"
+        if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
+            why = error.strerror or str(error)
+        path = files.certificate
+        remedy = "it needs certificates in PEM, and their unencrypted key there or in http_key"
+        if files.authority:
+            path = path.parent
+            remedy = f"it needs {CA_FILE} and {NODE_FILE}, or {', '.join(_SEPARATE_FILES)}; {RENEW}"
+            remedy += ", with --processes one for each process" * path.name.isdecimal()
+        raise ConfigError(f"[node] {setting}: {path} cannot be used ({why}); {remedy}") from error
