@@ -9,7 +9,15 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Requests fail, or will with the next failure. `dynamo status` says what to do.
+          summary: Requests fail, or data is at risk. `dynamo status` says what to do.
+
+      # A restart of one of three nodes cannot wait either, but is over sooner.
+      - alert: DynamoCannotWait
+        expr: max(dynamo_cannot_wait) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The verdict says that it cannot wait. `dynamo status` says why, and what to do.
 
       - alert: DynamoNoVerdict
         expr: absent(dynamo_verdict < 3)

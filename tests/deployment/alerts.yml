@@ -7,6 +7,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'dynamo_verdict{instance="a"}', values: 0 3 0 1 1 0x60}
+      - {series: 'dynamo_cannot_wait{instance="a"}', values: 0 _ 0 1 1 0x60}
       - {series: 'up{job="dynamo",instance="b"}', values: 1 1 1 0 0 1x60}
       - {series: 'process_start_time_seconds{job="dynamo",instance="b"}', values: 1x4 2x60}
       - {series: 'dynamo_store_free_bytes{instance="a"}', values: 1000000000-1000x65}
@@ -29,6 +30,16 @@ tests:
           - {labels: '{alertname="DynamoBad"}', value: 1}
           - {labels: '{alertname="DynamoWarning"}', value: 1}
           - {labels: '{alertname="DynamoNodeDown",instance="b"}', value: 1}
+
+  - name: a warning that cannot wait is critical
+    interval: 1m
+    input_series:
+      - {series: 'dynamo_verdict{instance="a"}', values: 1x10}
+      - {series: 'dynamo_cannot_wait{instance="a"}', values: 1x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="DynamoCannotWait"}', value: 1}]
 
   - name: silence of all nodes is critical
     interval: 1m

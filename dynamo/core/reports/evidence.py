@@ -1,10 +1,12 @@
 """What follows from the reports of all nodes: who is away, and how many replicas are live."""
 
 import enum
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Set
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.vitals import Situation, Vitals
@@ -25,7 +27,8 @@ class Finding(Struct, frozen=True):
         meaning: what it means, in a few words.
         sentence: what is the case.
         can_wait: whether it can wait, and why.
-        presses: a warning that should not wait.
+        presses: it cannot wait. This follows from `can_wait`, and the critical alert from this, so
+            what an operator reads and what wakes them cannot differ.
     """
 
     tone: Tone
@@ -34,6 +37,9 @@ class Finding(Struct, frozen=True):
     can_wait: str
     to_do: str
     presses: bool = False
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "presses", bool(re.match(r"No\b", self.can_wait)))
 
 
 class Evidence:

@@ -65,13 +65,11 @@ def disks(seen: Evidence) -> Iterator[Finding]:
     if filling := seen.where(_SIGNS["nearly full"]) - full:
         said = f"{subject(filling, 'has', 'have')} used over 90 % of the space for data."
         wait = "No. A full disk refuses writes."
-        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space, presses=True)
+        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space)
     if damaged := seen.where(_SIGNS["damaged"]):
         said = f"{listed(damaged)} found damaged records {LATELY}."
         wait = "No. They are replaced from other replicas, but the disk may be failing."
-        yield Finding(
-            Tone.WARN, "Records were damaged", said, wait, "Check the disk.", presses=True
-        )
+        yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
     if crowded := seen.where(lambda vitals: vitals.recent.hints_refused):
         yield Finding(
             Tone.WARN,
@@ -79,7 +77,6 @@ def disks(seen: Evidence) -> Iterator[Finding]:
             f"{listed(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
             "Start the nodes that are away, or raise `hints_bytes_max`.",
-            presses=True,
         )
 
 
@@ -95,7 +92,6 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
             f"{min(stuck)} cannot collect {many(expired.keys, 'expired key')}: {expired.obstacle}.",
             f"No. On {listed(stuck)} they take over a quarter as much space as is free.",
             "Start the nodes that are away, or remove those that will not return.",
-            presses=True,
         )
 
 
@@ -128,7 +124,6 @@ def identities(seen: Evidence) -> Iterator[Finding]:
             f"A node of another cluster answers at the address of {listed(strangers)}.",
             "No. Clients that use this address reach the wrong cluster.",
             f"Stop that node, and give {listed(strangers)} the address back.",
-            presses=True,
         )
     if waiting := seen.where(lambda vitals: vitals.refills and vitals.awaited):
         awaited = listed({node for one in waiting for node in seen.vitals[one].awaited})
@@ -266,5 +261,7 @@ def failed_requests(seen: Evidence) -> Iterator[Finding]:
     else:
         said = f"{many(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
-    tone = Tone.BAD if failed > ALARMING_SHARE * requests else Tone.WARN
-    yield Finding(tone, "Requests failed", said, "Not if it goes on.", to_do, presses=True)
+    if failed > ALARMING_SHARE * requests:
+        yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)
+    else:
+        yield Finding(Tone.WARN, "Requests failed", said, "At a cost. Some get errors.", to_do)

@@ -57,16 +57,14 @@ def missing_replicas(seen: Evidence, outlook: Outlook) -> Iterator[Finding]:
         )
     else:
         most = max(replicas for replicas in live if replicas < n)
-        is_last = bool(outlook.after_a_failure)
         yield Finding(
             Tone.WARN,
             f"{SAFE}, with less in reserve",
             f"{said} {_between(fewest, most)} of {n} replicas{end}",
             "No. The next failure makes requests fail."
-            if is_last
+            if outlook.after_a_failure
             else "Yes, with less in reserve.",
             to_do,
-            presses=is_last,
         )
 
 
@@ -77,7 +75,9 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
             Tone.BAD if seen.away else Tone.WARN,
             "Data is at risk" if seen.away else "Some data is on one machine",
             "Some keys have all their live replicas on one machine.",
-            "No. If that machine fails, they are out of reach.",
+            "No. If that machine fails, they are out of reach."
+            if seen.away
+            else "For trying things out, yes. If that machine fails, they are out of reach.",
             f"Start {listed(seen.as_machines(seen.away))} again."
             if seen.away
             else "Run nodes on three machines or more.",

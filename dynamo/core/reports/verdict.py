@@ -88,7 +88,7 @@ def judge(situation: Situation) -> Verdict:
     ]
     findings.sort(key=lambda finding: list(Tone).index(finding.tone))
     first, *also = findings or [replica_rules.all_in_place(seen)]
-    pressing = next((one for one in findings if one.presses or one.tone is Tone.BAD), first)
+    pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
     is_removable = len(down) == len(seen.away) == 1 and seen.fewest and len(situation.nodes) > 2
@@ -97,7 +97,6 @@ def judge(situation: Situation) -> Verdict:
         meaning=first.meaning,
         sentence=first.sentence,
         can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
-        presses=pressing.presses,
         to_do=first.to_do,
         clients=_clients(seen, outlook),
         next_failure=quorum_rules.next_failure(seen, outlook),

@@ -118,6 +118,7 @@ def _of_cluster(health: Health | None) -> Iterator[Metric]:
     if health is None:
         return
     for name, said, value in (
+        ("cannot_wait", "1 if the verdict says that it cannot wait", health.verdict.presses),
         ("members", "nodes of the cluster", len(health.nodes)),
         ("members_down", "members that no node that answers reaches", len(health.verdict.away)),
         ("upgrade_available", "1 if `dynamo cluster upgrade` is due", health.can_upgrade),

@@ -77,6 +77,14 @@ def test_the_sentence_has_the_urgency_and_the_facts(now, tone, facts):
     assert [fact for fact in facts if fact not in verdict.sentence] == []
 
 
+@pytest.mark.parametrize("now", [case[0] for case in CASES.values()], ids=CASES)
+def test_what_is_bad_or_is_said_not_to_wait_presses(now):
+    verdict = judge(now)
+    for finding in (verdict, *verdict.also):
+        assert finding.presses == finding.can_wait.startswith(("No.", "No:"))
+        assert (finding.tone, finding.presses) not in {("bad", False), ("ok", True)}
+
+
 def test_the_worst_finding_comes_first_and_hides_no_other():
     verdict = judge(situation(down=["n3"], n2={"room_bytes": 0}))
     assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]

@@ -11,9 +11,12 @@ from prometheus_client.openmetrics.parser import (
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
 from dynamo.core.figures import Buckets, Count, Gauge, Histogram
+from dynamo.core.reports.verdict import judge
 from dynamo.http.resources.metrics import Metrics
+from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats
 from dynamo.version import VERSION
+from tests.unit.core.reports.situations import situation
 from tests.unit.http.nodes import add_members, running
 from tests.unit.http.talk import talking
 
@@ -105,6 +108,18 @@ async def test_a_node_that_has_not_joined_is_watched_all_the_same():
         assert (await _scraped(talk))["dynamo_verdict"].samples[0].value == 3
         assert (await talk.ask("HEAD", "/metrics")).status == 200
         assert (await talk.ask("PUT", "/metrics", body=b"")).status == 405
+
+
+async def test_a_warning_that_cannot_wait_is_told_from_one_that_can(node, talk, monkeypatch):
+    async def watched():
+        families = await _scraped(talk)
+        return [families[f"dynamo_{name}"].samples[0].value for name in ("verdict", "cannot_wait")]
+
+    for nodes, expected in [(4, [1, 0]), (3, [1, 1])]:
+        verdict = judge(situation(nodes, down=["n3"]))
+        monkeypatch.setattr(reports, "judge", lambda _, verdict=verdict: verdict)
+        node.view.reachable.add(f"x{nodes}")  # ends the sharing of the last verdict
+        assert await watched() == expected
 
 
 def test_a_gauge_goes_by_its_bare_name():
