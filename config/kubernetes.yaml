@@ -11,6 +11,7 @@ spec:
     - {name: redis, port: 6379}
 ---
 # Gives each pod a host name. Nodes must find each other before they are ready.
+# Clients reach the pods that run by this name when none is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,7 +41,7 @@ spec:
   serviceName: dynamo-peers
   # Before you lower this, let the nodes leave: docs/containers.md.
   replicas: 3
-  # A node with a new disk is not ready until it has reached the others, so none may wait for it.
+  # No node is ready until it has reached others, so none may wait for another.
   podManagementPolicy: Parallel
   # Time for a restarted node to receive the writes that it missed, before the next one stops.
   minReadySeconds: 30
@@ -118,8 +119,9 @@ spec:
           livenessProbe:
             tcpSocket: {port: http}
             failureThreshold: 6
+          # A node that is cut off from its peers leaves the service `dynamo`.
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: "/ready?quorum=http", port: http}
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:

@@ -13,6 +13,13 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   ulimits:
     nofile: 65536
+  # The image's own check leaves out the quorum: Docker Swarm would never get to start a cluster.
+  healthcheck:
+    test:
+      - CMD
+      - python3
+      - -c
+      - from urllib.request import urlopen; urlopen("http://127.0.0.1:8098/ready?quorum=http")
   restart: on-failure
   stop_grace_period: 30s
 

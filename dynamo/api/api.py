@@ -23,6 +23,7 @@ from dynamo.api.large_reads import LargeReads
 from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
 from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.readiness import Readiness
 from dynamo.api.users import Users
 from dynamo.node.node import Node
 from dynamo.tls.certificates import Certificates
@@ -43,6 +44,7 @@ class Api:
         buckets: properties, types and lists.
         cluster: changes of the members and of the level.
         admin: reports for operators.
+        readiness: whether load balancers should send clients here.
         dumps: dumps the cluster, and restores dumps.
         users: changes users and their grants.
         logins: decides who may make a request.
@@ -98,6 +100,7 @@ class Api:
         self.batches = Batches(self.objects, self.datatypes, self.admission)
         self.bulk = Bulk(node, self.buckets, self.admission, large_reads)
         self.databases = Databases(node, self.batches, self.answer_memory)
+        self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None
 
     @property

@@ -1,5 +1,6 @@
 """Hosts in network namespaces of their own, on a switch that leads nowhere else. Needs root."""
 
+import ctypes
 import os
 import subprocess
 import time
@@ -46,6 +47,21 @@ def network(addresses):
             _ip(switch, f"link add p{number} up master switch type veth peer eth0 netns {name}")
             _ip(name, f"address add {address}/24 dev eth0", "link set eth0 up", "link set lo up")
         yield names
+
+
+@contextmanager
+def entered(namespace):
+    """This thread makes its sockets in a namespace meanwhile."""
+    setns = ctypes.CDLL(None).setns
+    with (
+        Path("/proc/thread-self/ns/net").open() as own,
+        Path("/run/netns", namespace).open() as new,
+    ):
+        assert setns(new.fileno(), 0) == 0
+        try:
+            yield
+        finally:
+            assert setns(own.fileno(), 0) == 0
 
 
 def _ip(namespace, *commands):

@@ -4,13 +4,17 @@ They follow the tallies of `core/quorum.py`, for requests that keep the quorums 
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
+from functools import lru_cache
 from typing import Final, NamedTuple
 
+from dynamo.core.cluster.replica_counts import ReplicaCount
+from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
-from dynamo.core.reports.vitals import Quorums
+from dynamo.core.reports.partitions import replica_sets
+from dynamo.core.reports.vitals import Quorums, ReplicaSets
 from dynamo.core.reports.wording import listed
 
 _Quorum = ReadQuorum | WriteQuorum
@@ -35,6 +39,9 @@ class _Machine(NamedTuple):
 
 _Supply = Sequence[_Machine]
 
+_Kind = tuple[tuple[int, _Machine], ...]
+"""The machines of some primaries, each with its size. Few partitions differ in it."""
+
 
 def _after_a_failure(supply: _Supply) -> list[_Supply]:
     """What is left if a machine fails, for each kind of machine."""
@@ -57,6 +64,56 @@ def _meets(supply: _Supply, quorum: _Quorum) -> bool:
         primaries >= primaries_min
         and primaries + stand_ins >= quorum.needed
         and machines >= quorum.node_confirms
+    )
+
+
+def _supplies(
+    sets: ReplicaSets,
+    machine_of: Mapping[NodeId, str],
+    up: Set[NodeId],
+    staying: Set[NodeId],
+    refilling: Set[NodeId],
+) -> dict[_Supply, int]:
+    """What partitions have among the nodes that are `up`, and how many partitions have it."""
+    sizes = Counter(machine_of[node] for node in staying & up)
+
+    def kind_of(live: Set[NodeId]) -> _Kind:
+        found: dict[str, tuple[int, int, int]] = {}
+        for node in live:
+            machine, refills = machine_of[node], node in refilling
+            counted, others, spare = found.get(machine, (0, 0, sizes[machine]))
+            found[machine] = counted + 1 - refills, others + refills, spare - (node in staying)
+        return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
+
+    def supply_of(kind: _Kind) -> _Supply:
+        others = Counter(sizes.values()) - Counter(size for size, _ in kind)
+        return (*(one for _, one in kind), *(_Machine(0, 0, n) for n in others.elements()))
+
+    kinds, supplies = Counter[_Kind](), Counter[_Supply]()
+    for nodes, partitions in sets.items():
+        kinds[kind_of(nodes & up)] += partitions
+    for kind, partitions in kinds.items():
+        supplies[supply_of(kind)] += partitions
+    return supplies
+
+
+@lru_cache(maxsize=4)  # load balancers ask every second
+def partitions_served(
+    ring: Ring, count: ReplicaCount | None, quorums: Quorums, reachable: frozenset[NodeId]
+) -> int:
+    """The number of partitions whose reads and writes meet their quorums among these nodes.
+
+    `count` is as in `Ring.preference_list`.
+    """
+    if (placement := ring.placement) is None:
+        return 0
+    machines = {node: site.machine for node, site in placement.sites.items()}
+    sets = replica_sets(ring, quorums.write.n, count)
+    supplies = _supplies(sets, machines, reachable, placement.staying, refilling=set())
+    return sum(
+        partitions
+        for supply, partitions in supplies.items()
+        if _meets(supply, quorums.read) and _meets(supply, quorums.write)
     )
 
 
@@ -88,26 +145,11 @@ class Outlook:
         self, lost: set[NodeId], refilling: set[NodeId]
     ) -> dict[int, list[_Supply]]:
         """For each `n_val`, what its partitions have."""
-        situation, machine_of = self._seen.situation, self._seen.machines
+        situation, machines = self._seen.situation, self._seen.machines
         up = {one.node for one in situation.nodes} - lost
-        staying = {one.node for one in situation.nodes if one.state in _STAYING} & up
-        sizes = Counter(machine_of[node] for node in staying)
-
-        def kind_of(live: Set[NodeId]) -> tuple[tuple[int, _Machine], ...]:
-            """The machines of some primaries, each with its size. Few partitions differ in it."""
-            found: dict[str, tuple[int, int, int]] = {}
-            for node in live:
-                machine, refills = machine_of[node], node in refilling
-                counted, others, spare = found.get(machine, (0, 0, sizes[machine]))
-                found[machine] = counted + 1 - refills, others + refills, spare - (node in staying)
-            return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
-
-        def supply_of(kind: Sequence[tuple[int, _Machine]]) -> _Supply:
-            others = Counter(sizes.values()) - Counter(size for size, _ in kind)
-            return [*(one for _, one in kind), *(_Machine(0, 0, n) for n in others.elements())]
-
+        staying = {one.node for one in situation.nodes if one.state in _STAYING}
         return {
-            n: [*map(supply_of, {kind_of(nodes & up) for nodes in sets})]
+            n: [*_supplies(sets, machines, up, staying, refilling)]
             for n, sets in situation.replica_sets.items()
         }
 

@@ -59,7 +59,7 @@ class Resources:
         self.cluster = ClusterChanges(api, small_bodies)
         statistics = api.admin.statistics
         statistics.add(figures)
-        self.info = ServerInfo(api.admin, description)
+        self.info = ServerInfo(api.admin, api.readiness, description)
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)

@@ -4,8 +4,10 @@ import json
 from collections.abc import Callable
 
 from dynamo.api.admin import Admin
-from dynamo.errors import NotReady
+from dynamo.api.readiness import Door, Readiness
+from dynamo.errors import BadRequest, NotReady
 from dynamo.http.negotiation import form_for
+from dynamo.http.parameters import parse_query
 from dynamo.http.paths import Target
 from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, Reply, page
 from dynamo.http.request import Request
@@ -40,9 +42,12 @@ _OK = Reply(200, HTML, b"OK")
 class ServerInfo:
     """Handlers for paths about the server."""
 
-    def __init__(self, admin: Admin, description: Callable[[], bytes]) -> None:
+    def __init__(
+        self, admin: Admin, readiness: Readiness, description: Callable[[], bytes]
+    ) -> None:
         """`description` makes the OpenAPI document."""
         self._admin = admin
+        self._readiness = readiness
         self._description = description
 
     async def description(self, request: Request, target: Target, query: str) -> Reply:
@@ -67,8 +72,15 @@ class ServerInfo:
         return _OK
 
     async def ready(self, request: Request, target: Target, query: str) -> Reply:
-        """GET: the node serves, and has its data."""
-        if reason := self._admin.unready():
+        """GET: the node serves, and has its data; with `quorum`, it also reaches enough replicas.
+
+        That is a parameter and no path, because earlier releases ignore it: during an upgrade they
+        stay in a load balancer that asks so.
+        """
+        door = parse_query(query).get("quorum")
+        if door not in (None, *Door):
+            raise BadRequest(f"quorum is {door!r:.80}, but must be {' or '.join(Door)}")
+        if reason := self._readiness.obstacle(Door(door) if door else None):
             raise NotReady(reason)
         return _OK
 

@@ -67,6 +67,7 @@ def routes() -> Iterator[Route]:
         "ready",
         "Check that the node serves and has its data: for load balancers and rolling restarts.",
         {**ALWAYS, "200": answer("The node is ready.", bodies(text_html="Text"))},
+        ("quorum",),
         needs=None,
         tag=SERVER,
         before_join=True,

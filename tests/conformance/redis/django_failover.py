@@ -2,7 +2,7 @@
 
     python -m tests.conformance.redis.django_failover
 
-Needs `haproxy`, `django` and `redis`. The settings of both are taken from `docs/redis.md`.
+Needs `haproxy`, `django` and `redis`. The settings are those of `config/` and `docs/redis.md`.
 """
 
 import asyncio
@@ -24,7 +24,8 @@ from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
 from tests.cluster.harness import eventually
 
-MANUAL = (Path(__file__).parents[3] / "docs" / "redis.md").read_text()
+ROOT = Path(__file__).parents[3]
+MANUAL = (ROOT / "docs" / "redis.md").read_text()
 THREADS, USERS_EACH, BROWSING_S = 6, 10, 12.0
 
 
@@ -58,10 +59,12 @@ def set_up_django(port):
 
 
 def haproxy_settings(directory, port, cluster):
-    text = block("listen redis").replace("bind :6379", f"bind 127.0.0.1:{port}")
+    text = (ROOT / "config" / "haproxy.cfg").read_text()
+    text = re.sub(r"^(global|listen http)\n(    .*\n)+", "", text, flags=re.MULTILINE)
+    text = text.replace("bind :6379", f"bind 127.0.0.1:{port}")
     for number, node in enumerate(cluster.nodes.values(), 1):
         here = f"127.0.0.1:{node.config.redis_port} port {node.config.http_port}"
-        text = text.replace(f"10.0.0.{number}:6379", here)
+        text = re.sub(rf"10\.0\.0\.{number}:\d+", here, text)
     (directory / "haproxy.cfg").write_text(text)
     return directory / "haproxy.cfg"
 

@@ -80,3 +80,28 @@ async def test_a_node_that_refills_answers_pings_and_is_not_ready(node, talk):
 async def test_a_node_that_has_not_joined_is_not_ready():
     async with running(joins=False) as node, talking(node) as talk:
         assert (await talk.get("/ready")).status == 503
+
+
+async def test_a_node_without_its_peers_is_ready_but_not_for_quorums():
+    async with running(n_val=3, redis_port=6379) as node, talking(node) as talk:
+        add_members(node, n2=(0,), n3=(3,))
+        assert (await talk.get("/ready")).status == 200
+        for door in ("http", "redis"):
+            told = await talk.get(f"/ready?quorum={door}")
+            assert (told.status, "0 of its 2 peers" in told.text) == (503, True)
+            node.view.reached("n2")
+            assert (await talk.get(f"/ready?quorum={door}")).status == 200
+            node.view.reachable.discard("n2")
+
+
+async def test_the_check_of_quorums_includes_the_rest_of_readiness(node, talk):
+    assert (await talk.get("/ready?quorum=http")).status == 200
+    assert "redis_port" in (await talk.get("/ready?quorum=redis")).text
+    add_members(node, n2=(0,))
+    node.stores.refill.disk_was_lost()
+    assert "refilled" in (await talk.get("/ready?quorum=http")).text
+
+
+async def test_the_quorum_of_an_unknown_protocol_is_refused(talk):
+    for query in ("quorum", "quorum=true", "quorum=Redis"):
+        assert (await talk.get(f"/ready?{query}")).status == 400

@@ -1,0 +1,47 @@
+"""Which nodes pass the check of load balancers while nodes are down or the network is split."""
+
+import asyncio
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from dynamo.api.readiness import Door
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
+
+pytestmark = pytest.mark.simulation
+
+SETTINGS = replace(Options().settings, redis_port=6379)
+
+
+async def passing(world, names):
+    """The digits of the nodes that pass for HTTP, and of those that pass for Redis."""
+
+    async def obstacles(api):
+        return [api.readiness.obstacle(door) for door in (Door.HTTP, Door.REDIS)]
+
+    found = {name: await world.ask(name, obstacles) for name in names}
+    return tuple("".join(name[1] for name in names if not found[name][i]) for i in (0, 1))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "apart", "http", "redis"),
+    [(3, "3", "12", "12"), (5, "45", "12345", "123")],
+    ids=["one of three", "two of five, which have stand-ins only for HTTP"],
+)
+def test_the_side_of_a_split_that_lacks_a_quorum_fails_until_it_heals(nodes, apart, http, redis):
+    async def scenario(world):
+        await world.start_all()
+        small = {f"n{digit}" for digit in apart}
+        for one, other in product(sorted(small), sorted({*world.names} - small)):
+            world.network.cut(one, other, Cut.DROP)
+            world.network.cut(other, one, Cut.DROP)
+        await asyncio.sleep(4)
+        assert await passing(world, world.names) == (http, redis)
+        await world.end_faults()
+        await world.all_well()
+        assert await passing(world, world.names) == ("12345"[:nodes],) * 2
+
+    in_world(1, Options(nodes=nodes, settings=SETTINGS), scenario)
