@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, cast
 
+from dynamo.api.pace import DECODED_BYTES_PER_STEP, Pace
 from dynamo.core.buckets.property_rules import complete_type
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import (
@@ -17,7 +18,7 @@ from dynamo.core.dumps.contents import (
     Prepared,
     Selection,
 )
-from dynamo.core.dumps.states import Outcome, checked_states
+from dynamo.core.dumps.states import Outcome, each_checked
 from dynamo.errors import BadRequest, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
 
@@ -111,7 +112,13 @@ class Dumps:
             RequestError: as for `Restoring.page`.
         """
         with self._one_at_work():
-            states = checked_states(given.keys, given.states, self._view.level)
+            states, pace = [], Pace()
+            checked = each_checked(given.keys, given.states, self._view.level)
+            for state, encoded in zip(checked, given.states, strict=True):
+                states.append(state)
+                pace.steps += len(encoded) // DECODED_BYTES_PER_STEP
+                if pace.is_due:
+                    await pace.pause()
             outcomes = await self._node.restoring.page(
                 dict(zip(given.keys, states, strict=True)),
                 is_own=given.origin == self._origin,

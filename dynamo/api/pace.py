@@ -10,6 +10,9 @@ from typing import Final
 TURN_STEPS: Final = 2**14
 """After so many, a computation pauses at its next chance."""
 
+DECODED_BYTES_PER_STEP: Final = 32
+"""Of a stored value, which may be a data type of many small members."""
+
 
 class Pace:
     """The work for one client.

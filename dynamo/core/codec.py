@@ -32,6 +32,7 @@ import msgpack
 import msgspec
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
 from dynamo.core.values import TOUCH_TYPE, Link, Value
 from dynamo.errors import BadRequest, CodecError
@@ -51,6 +52,9 @@ VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
 malformed head can claim: msgpack allocates the declared length of every nested array."""
 
+STATE_ENTRIES_MAX = 2**21
+"""The most actors and values of a state together: twice the highest `siblings_max`."""
+
 TOUCHED: Final = -1
 """From `written_death_ms`: the state has a touch, so its values must be decoded."""
 
@@ -61,6 +65,7 @@ _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # versions of contexts
 _CHECKSUM_BYTES = 4
+_HEAD_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
 
 _BAD_ENTRY = "a clock entry out of order or of bounds: actor {!r}, counter {}, {} live values"
 
@@ -138,6 +143,8 @@ def decode_siblings(encoded: bytes) -> Siblings:
         if is_lone and 0 < counter <= _COUNTER_MAX:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[_LONE_BYTES:],))})
+    if len(encoded) > STATE_ENTRIES_MAX and entries_in(encoded) > STATE_ENTRIES_MAX:
+        raise CodecError(f"a state has at most {STATE_ENTRIES_MAX} actors and values")
     clock = clock_of(encoded)
     at = _U32_BYTES + len(clock)
     entries: dict[Actor, Entry] = {}
@@ -162,6 +169,16 @@ def decode_siblings(encoded: bytes) -> Siblings:
     if at != len(encoded):
         raise CodecError(f"encoded siblings of {at} bytes in {len(encoded)}")
     return Siblings(entries=entries)
+
+
+def entries_in(encoded: bytes) -> int:
+    """The actors and values that encoded siblings claim. Raises as `clock_of`."""
+    clock = clock_of(encoded)
+    actors = len(clock) // _ENTRY_BYTES
+    if actors > STATE_ENTRIES_MAX:
+        return actors
+    entries = _CLOCK_ENTRY.iter_unpack(clock[: actors * _ENTRY_BYTES])
+    return actors + sum(live for _, _, live in entries)
 
 
 def clock_of(encoded: bytes) -> bytes:
@@ -388,6 +405,8 @@ def _decode_head(data: bytes) -> _Head:
 
 
 def _decode_any_head(data: bytes) -> _Head:
+    if len(data) > _HEAD_ITEMS_MAX and items_in(data, _HEAD_ITEMS_MAX) > _HEAD_ITEMS_MAX:
+        raise CodecError(f"the head of an encoded value has more than {_HEAD_ITEMS_MAX} items")
     try:
         # A head has no maps or extensions; the limits of 0 refuse them before they are built.
         fields = msgpack.unpackb(

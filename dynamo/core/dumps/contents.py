@@ -13,6 +13,9 @@ _T = TypeVar("_T")
 
 PAGE_KEYS_MAX: Final = 4096
 
+BUCKETS_MAX: Final = 2**14
+"""In a header: over twice the types and buckets that a cluster remembers."""
+
 ENCODED_BYTES_MAX: Final = 256 * 2**20
 """The most that a header or a page takes. A page is some MiB and one key, whose siblings may exceed
 `siblings_bytes_max` after concurrent writes."""
@@ -86,7 +89,7 @@ class Header(Struct, frozen=True, kw_only=True):
     partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
     n_val: int
     selection: Selection
-    buckets: list[BucketEntry]
+    buckets: Annotated[list[BucketEntry], Meta(max_length=BUCKETS_MAX)]
 
 
 class Cursor(Struct, frozen=True):

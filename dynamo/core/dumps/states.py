@@ -13,7 +13,7 @@ from what is replaced, so two restores at a time make the same dots.
 """
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, Literal
 
 from dynamo.core import expiry
@@ -21,6 +21,7 @@ from dynamo.core.codec import decode_siblings, encode_siblings, encode_value, is
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.versions import to_version
+from dynamo.core.dumps.counts import check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
@@ -35,6 +36,11 @@ _COUNTER_MAX: Final = 2**62
 
 
 def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Siblings]:
+    """All of `each_checked`."""
+    return list(each_checked(keys, states, level))
+
+
+def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> Iterator[Siblings]:
     """Decode the states of a page, which anybody may have made, for a cluster of this level.
 
     Raises:
@@ -42,18 +48,19 @@ def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -
     """
     if not len(states) == len(keys) == len(set(keys)):
         raise BadRequest("a page has each key once, and a state for each")
-    checked = []
+    entries = 0
     for key, encoded in zip(keys, states, strict=True):
         try:
             decode_key(key)
-            checked.append(_checked(encoded, level))
+            entries = check_entries(encoded, entries)
+            yield _checked(encoded, level)
         except CodecError as error:
             raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
-    return checked
 
 
 def _checked(encoded: bytes, level: int) -> Siblings:
     state = decode_siblings(encoded)
+    check_items(state)
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
             raise CodecError(f"its clock has the counter {counter}")
@@ -61,6 +68,7 @@ def _checked(encoded: bytes, level: int) -> Siblings:
             raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
     if not (values := values_of(state)):
         raise CodecError("it has no value")
+    check_join(values)
     for value in values:
         _check_value(value)
     return state

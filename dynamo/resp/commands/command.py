@@ -11,7 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.batches import LOOK, Outcome
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import Credentials, Origin
-from dynamo.api.pace import Pace
+from dynamo.api.pace import DECODED_BYTES_PER_STEP, Pace
 from dynamo.core.datatypes.content import Kind, Node, parse_number
 from dynamo.core.datatypes.operations import Operation, Refusal, Result
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
@@ -22,8 +22,6 @@ TIMEOUT_S: Final = 4.0
 
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
-
-_DECODED_BYTES_PER_STEP: Final = 32
 
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
@@ -101,7 +99,7 @@ def on_key(
 
 def _count_decoding(client: Client, outcome: Outcome) -> None:
     if isinstance(outcome, Result):
-        client.pace.steps += len(outcome.packed) // _DECODED_BYTES_PER_STEP
+        client.pace.steps += len(outcome.packed) // DECODED_BYTES_PER_STEP
 
 
 def number_of(outcome: Outcome) -> Reply:

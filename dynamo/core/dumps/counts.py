@@ -1,0 +1,71 @@
+"""How many things a state in a dump may have. Each check raises `CodecError`.
+
+A frame of some hundred kB expands to 256 MiB, and those bytes could be decoded to fifty times as
+much. So things are counted first. The limits are far above what a cluster makes of a key.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from dynamo.core.codec import entries_in, split_value
+from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes.content import Sketch
+from dynamo.core.datatypes.versions import to_version
+from dynamo.core.packed_items import items_in
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
+from dynamo.errors import CodecError
+
+KEY_ENTRIES_MAX: Final = 2**18
+PAGE_ENTRIES_MAX: Final = 2**20
+"""Actors and siblings. Before its last key a page has at most 8 MiB, and each takes 16 bytes."""
+
+KEY_ITEMS_MAX: Final = 2**22
+"""In the metadata and data types of all siblings. A hash of 10,000 fields has 90,000."""
+
+JOIN_STEPS_MAX: Final = 2**24
+"""The siblings of a data type times all their nodes and entries: 28 sets of 10,000 members."""
+
+_LENGTH_BYTES: Final = 4
+
+
+def check_entries(encoded: bytes, before: int) -> int:
+    """Check a state that follows so many entries in its page. Returns their new number."""
+    entries = entries_in(encoded)
+    if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
+        raise CodecError(
+            f"it has {entries} siblings and writers; the most is {KEY_ENTRIES_MAX} for a key,"
+            f" and {PAGE_ENTRIES_MAX} for a page"
+        )
+    return before + entries
+
+
+def check_items(state: Siblings) -> None:
+    """Check a state before its values are decoded."""
+    values = [value for _, live in state.entries.values() for value in live]
+    if sum(map(len, values)) <= KEY_ITEMS_MAX:
+        return
+    left = KEY_ITEMS_MAX
+    for value in values:
+        described, body = split_value(value)
+        left -= items_in(described[_LENGTH_BYTES:], left)
+        if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
+            left -= items_in(bytes(body), left)  # it has the state of a data type
+        if left < 0:
+            raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
+
+
+def check_join(values: Sequence[Value]) -> None:
+    """Check siblings before they are joined, which looks for each entry in each of them."""
+    versions, steps = [value for value in values if value.datatype_state], 0
+    for value in versions:
+        content = to_version(value).content
+        nodes = [content.root] if content else []
+        for node in nodes:  # not `below`: the depth is not checked yet
+            nodes += node.children.values()
+            for entry in node.entries:
+                if type(entry) is Sketch and len(entry.registers) > 2**hyperloglog.PRECISION_MAX:
+                    raise CodecError("it has a HyperLogLog above the highest precision")
+        steps += len(versions) * sum(1 + len(node.entries) for node in nodes)
+        if steps > JOIN_STEPS_MAX:
+            raise CodecError(f"its {len(versions)} siblings have too many members to be merged")

@@ -1,0 +1,36 @@
+"""Counts the items in MessagePack without decoding them.
+
+An item of one byte can take a hundred in memory, and decoders limit each array or map only alone.
+"""
+
+from io import BytesIO
+from typing import Final
+
+import msgpack
+
+from dynamo.errors import CodecError
+
+_ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+_MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
+
+
+def items_in(packed: bytes, items_max: int) -> int:
+    """The items at all depths, or as many as the headers claim. Counting stops above `items_max`.
+
+    Raises:
+        CodecError: it is no MessagePack.
+    """
+    unpacker = msgpack.Unpacker(BytesIO(packed), max_buffer_size=len(packed))
+    items = claimed = 0
+    try:
+        while max(items, claimed) <= items_max and (at := unpacker.tell()) < len(packed):
+            if packed[at] in _ARRAYS:
+                claimed += unpacker.read_array_header()
+            elif packed[at] in _MAPS:
+                claimed += 2 * unpacker.read_map_header()
+            else:
+                unpacker.skip()
+            items += 1
+    except (msgpack.UnpackException, ValueError) as error:
+        raise CodecError(f"not MessagePack: {error!r}") from error
+    return max(items, claimed)

@@ -1,0 +1,116 @@
+"""A state of many small things is refused before they are decoded."""
+
+import struct
+import tracemalloc
+from contextlib import contextmanager
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core import codec
+from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
+from dynamo.core.datatypes.content import Content, Kind, Mark, Node, Sketch
+from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.dumps import counts
+from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, Header, decode, encode
+from dynamo.core.dumps.states import checked_states
+from dynamo.core.packed_items import items_in
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, CodecError
+from tests.unit.core.test_dumps import KEY, A, header_of
+
+PLAIN = Value(body=b"", content_type="a/b")
+
+
+@contextmanager
+def refused_within(size_bytes, error, match):
+    tracemalloc.start()
+    try:
+        with pytest.raises(error, match=match):
+            yield
+        assert tracemalloc.get_traced_memory()[1] < size_bytes
+    finally:
+        tracemalloc.stop()
+
+
+def state_of(*values):
+    return encode_siblings(Siblings({A: (len(values), tuple(map(encode_value, values)))}))
+
+
+def claiming(siblings):
+    return struct.pack(">I8sQI", 20, A, siblings, siblings) + b"\0\0\0\2ab" * siblings
+
+
+def set_of(*members):
+    root = Node((), {member: Node((Mark(A, 1),)) for member in members})
+    return to_value(Version({A: 1}, Content(Kind.SET, root)), 1)
+
+
+def test_siblings_are_counted_before_they_are_decoded():
+    in_a_dump, from_a_peer = claiming(counts.KEY_ENTRIES_MAX), claiming(codec.STATE_ENTRIES_MAX)
+    with refused_within(10**5, BadRequest, "siblings and writers"):
+        checked_states([KEY], [in_a_dump], 2)
+    with refused_within(10**5, CodecError, "actors and values"):
+        decode_siblings(from_a_peer)
+
+
+def test_the_siblings_of_a_page_count_together(monkeypatch):
+    monkeypatch.setattr(counts, "PAGE_ENTRIES_MAX", 10)
+    keys, states = [KEY + b"1", KEY + b"2"], [state_of(*[PLAIN] * 5)] * 2
+    assert checked_states(keys[:1], states[:1], 2)
+    with pytest.raises(BadRequest, match="siblings and writers"):
+        checked_states(keys, states, 2)
+
+
+def test_nested_arrays_in_a_head_are_counted_before_they_are_decoded():
+    head = msgpack.packb([[[[0]] * 1000] * 100])
+    with refused_within(10 * len(head), CodecError, "items"):
+        decode_value(len(head).to_bytes(4) + head)
+
+
+def test_the_most_metadata_that_can_be_stored_can_be_restored():
+    pairs = (("a_bin", "b"),) * codec.VALUE_ENTRIES_MAX
+    links = ((b"a", b"b", b"c"),) * codec.VALUE_ENTRIES_MAX
+    value = Value(body=b"\xc1" * 2**22, content_type="a/b", meta=pairs, indexes=pairs, links=links)
+    assert checked_states([KEY], [state_of(value)], 2)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        set_of(*(b"%d" % number for number in range(100))),
+        Value(body=b"", content_type="a/b", meta=(("a", "b"),) * 200),
+    ],
+    ids=["members", "metadata"],
+)
+def test_the_items_of_all_siblings_count_together(monkeypatch, value):
+    monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 1000)
+    assert checked_states([KEY], [state_of(value)], 2)
+    with pytest.raises(BadRequest, match="1000 items"):
+        checked_states([KEY], [state_of(value, value)], 2)
+
+
+def test_siblings_that_would_take_long_to_join_are_refused():
+    with pytest.raises(BadRequest, match="to be merged"):
+        checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(2500)))], 2)
+    sketch = Content(Kind.HLL, Node((Sketch(A, 1, bytes(2**17)),)))
+    with pytest.raises(BadRequest, match="precision"):
+        checked_states([KEY], [state_of(to_value(Version({A: 1}, sketch), 1))], 2)
+
+
+def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
+    encoded = encode(header_of([BucketEntry(b"", b"", b"")] * (BUCKETS_MAX + 1)))
+    with refused_within(10**5, BadRequest, "length"):
+        decode(encoded, Header)
+
+
+@given(st.binary(max_size=30))
+def test_any_bytes_are_counted_or_refused(packed):
+    try:
+        assert items_in(packed, 100) >= bool(packed)
+    except CodecError:
+        with pytest.raises(ValueError):
+            msgpack.unpackb(packed)
