@@ -14,8 +14,9 @@ from zlib import crc32
 
 from dynamo.core import conflicts
 from dynamo.core.codec import decode_siblings
-from dynamo.core.quorum import Conflicts, ReadTally, Verdict
+from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
+from dynamo.core.tally import ReadTally, Verdict
 from dynamo.http.resources.object_writes import ObjectWrites
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
@@ -45,7 +46,7 @@ def answers_reads_from_one_replica() -> Iterator[None]:
     def wrong(right: Any) -> Any:
         def verdict(tally: ReadTally) -> Verdict:
             said: Verdict = right.fget(tally)
-            return Verdict.MET if said is Verdict.PENDING and tally._good else said
+            return Verdict.MET if said is Verdict.PENDING and tally.good else said
 
         return property(verdict)
 
@@ -63,8 +64,8 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     def wrong(right: Wrong) -> Wrong:
         def on_reply(write: Write, node: str, reply: object) -> None:
             if node == write._env.me and type(reply) is Done:
-                write._tally.asked(primary=False)
-                write._tally.stored(primary=False)
+                write._tally.asked("twin", node)
+                write._tally.succeeded("twin")
             right(write, node, reply)
 
         return on_reply

@@ -3,9 +3,8 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
+from dynamo.core import needs
 from dynamo.core.codec import decode_siblings, decode_value, encode_siblings, encode_value
-from dynamo.core.joint_quorum import JointReadTally, JointWriteTally
-from dynamo.core.quorum import ReadTally, WriteTally
 from dynamo.core.siblings import Siblings
 from dynamo.node.calls import DONE
 from dynamo.node.coverage.scans import Coverage
@@ -22,10 +21,7 @@ from tests.planted.replacing import replaced
 @contextmanager
 def joint_quorum_counts_the_union():
     """While a partition moves, any R or W nodes of both sets together are enough."""
-    with (
-        replaced(JointWriteTally, "verdict", lambda _: WriteTally.verdict),
-        replaced(JointReadTally, "verdict", lambda _: ReadTally.verdict),
-    ):
+    with replaced(needs, "_counted", lambda _: lambda *_, **__: []):
         yield
 
 

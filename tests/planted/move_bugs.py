@@ -40,9 +40,9 @@ def a_replica_behind_answers_without_learning():
 
 def reads_ask_only_the_old_set():
     def wrong(right):
-        return lambda quorum, sets, *others: right(quorum, sets[:1], *others)
+        return lambda quorum, slots, sets, *others: right(quorum, slots, sets[:1], *others)
 
-    return replaced(reads, "read_tally", wrong)
+    return replaced(reads, "ReadTally", wrong)
 
 
 def the_switch_does_not_wait():
@@ -71,9 +71,9 @@ def a_refused_write_keeps_its_answers():
     def wrong(right):
         def attempt(pages, paged):
             before, anew = paged.write, right(pages, paged)
-            for _ in range(before.acks if before else 0):
-                anew._tally.asked(primary=True)
-                anew._tally.stored(primary=True)
+            for node in before._tally.good if before else ():
+                anew._tally.asked(f"earlier {node}", None)
+                anew._tally.succeeded(f"earlier {node}")
             return anew
 
         return attempt

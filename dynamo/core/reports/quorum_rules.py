@@ -1,6 +1,6 @@
 """Rules of the verdict about quorums: which requests fail now, and which after the next failure.
 
-They follow the tallies of `core/quorum.py`, for requests that keep the quorums of their bucket.
+They follow the tallies of `core/tally.py`, for requests that keep the quorums of their bucket.
 """
 
 from collections import Counter

@@ -15,9 +15,9 @@ from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.dumps.states import Outcome, restored
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
-from dynamo.core.joint_quorum import write_tally
-from dynamo.core.quorum import Conflicts, Verdict, WriteQuorum
+from dynamo.core.quorum import Conflicts, WriteQuorum
 from dynamo.core.siblings import Siblings
+from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.coverage import scans
 from dynamo.node.coverage.gathering import Copies, Gathering
@@ -145,10 +145,10 @@ def _require_quorum(
     primaries = group.preference.primaries
     if len(confirmed) == len(primaries) >= group.quorum.n:
         return
-    tally = write_tally(group.quorum, group.preference.sets, group.preference.machines)
-    tally.asked_all(group.preference.slots)
+    preference = group.preference
+    tally = Tally(group.quorum, preference.slots, preference.sets, preference.machines)
     for node in primaries:
-        (tally.stored if node in confirmed else tally.failed)(primary=True, place=node)
+        (tally.succeeded if node in confirmed else tally.failed)(node)
     if tally.verdict is not Verdict.MET:
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=False)

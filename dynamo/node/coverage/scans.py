@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
-from dynamo.core.joint_quorum import share_of
+from dynamo.core.needs import share_of
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
     CodecError,
@@ -274,7 +274,7 @@ class Scan:
     def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
         """How many replicas are needed and scan, in a set where these are too few.
 
-        A sloppy quorum needs at most the `filled` places of a set (`core/joint_quorum.py`).
+        A sloppy quorum needs at most the `filled` places of a set (`core/needs.py`).
         """
         coverage = self.coverage
         places = [replica.slot.stands_in_for or replica.slot.node for replica in self._replicas]

@@ -5,37 +5,45 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.joint_quorum import read_tally, share_of, write_tally
-from dynamo.core.quorum import ReadQuorum, Verdict, WriteQuorum
+from dynamo.core.needs import fewest, needs_of, share_of
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.tally import ReadTally, Tally, Verdict
 
 NODES = "abcdef"
 THREE = st.frozensets(st.sampled_from(NODES), min_size=3, max_size=3)
 
 
 def asking(make, quorum, old="abc", new="abd"):
-    tally = make(quorum, (set(old), set(new)))
-    tally.asked_all((node, None) for node in {*old, *new})
-    return tally
+    return make(quorum, [(node, None) for node in {*old, *new}], (set(old), set(new)))
 
 
 def tell(outcome, nodes):
     for node in nodes:
-        outcome(primary=True, place=node)
+        outcome(node)
 
 
 @given(THREE, THREE, st.integers(1, 3), st.permutations(NODES), st.sets(st.sampled_from(NODES)))
 def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order, failing):
-    write = asking(write_tally, WriteQuorum(n=3, w=needed), old, new)
-    read = asking(read_tally, ReadQuorum(n=3, r=needed), old, new)
+    write = asking(Tally, WriteQuorum(n=3, w=needed), old, new)
+    read = asking(ReadTally, ReadQuorum(n=3, r=needed), old, new)
     good, bad = set(), set()
     for node in (node for node in order if node in old | new):
         (bad if node in failing else good).add(node)
-        tell(write.failed if node in failing else write.stored, node)
-        tell(read.failed if node in failing else read.found, node)
+        tell(write.failed if node in failing else write.succeeded, node)
+        tell(read.failed if node in failing else read.succeeded, node)
         assert write.verdict is read.verdict
         assert (read.verdict is Verdict.MET) == (min(len(old & good), len(new & good)) >= needed)
         assert (read.verdict is Verdict.LOST) == (min(len(old - bad), len(new - bad)) < needed)
-    assert write.acks == len(good)
+    assert write.good == good
+
+
+@given(THREE, THREE, st.integers(1, 3), st.integers(0, 3), st.permutations(NODES))
+def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
+    quorum, slots = WriteQuorum(n=3, w=w, pw=pw), [(node, None) for node in old | new]
+    count, among = fewest(needs_of(quorum, slots, (old, new), {}))
+    tally = asking(Tally, quorum, old, new)
+    tell(tally.succeeded, [node for node in order if node in among][:count])
+    assert tally.verdict is Verdict.MET or len(among) < count
 
 
 def test_quorums_that_meet_do_so_in_a_set_of_any_size():
@@ -45,18 +53,18 @@ def test_quorums_that_meet_do_so_in_a_set_of_any_size():
 
 
 def test_a_stand_in_counts_only_where_its_primary_does():
-    tally = write_tally(WriteQuorum(n=3, w=2), (set("abc"), set("abd")))
-    tally.asked_all([("a", None), ("b", None), ("e", "c"), ("d", None)])
-    tell(tally.stored, "a")
-    tally.stored(primary=False, place="c")
+    slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
+    tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
+    tell(tally.succeeded, "a")
+    tally.succeeded("e")
     assert tally.verdict is Verdict.PENDING
     tell(tally.failed, "bd")
     assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("W", 2, 1))
 
 
 def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
-    tally = asking(read_tally, ReadQuorum(n=3, r=2, notfound_ok=False))
-    tell(tally.found, "ac")
+    tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
+    tell(tally.succeeded, "ac")
     tell(tally.missing, "d")
     assert tally.verdict is Verdict.MET
 
@@ -64,8 +72,8 @@ def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
 @given(THREE, THREE, st.permutations(NODES), st.booleans(), st.data())
 def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, data):
     quorum = ReadQuorum(n=3, r=2, notfound_ok=False, basic_quorum=basic_quorum)
-    tally = asking(read_tally, quorum, old, new)
-    said = {"missing": set(), "failed": set(), "found": set()}
+    tally = asking(ReadTally, quorum, old, new)
+    said = {"missing": set(), "failed": set(), "succeeded": set()}
     for node in (node for node in order if node in old | new):
         outcome = data.draw(st.sampled_from(["missing", *said]))
         said[outcome].add(node)
@@ -74,7 +82,7 @@ def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, da
             break
     assert tally.verdict is not Verdict.PENDING
     if tally.only_not_found:
-        assert not said["found"]
+        assert not said["succeeded"]
         assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2
     else:
-        assert said["found"] or said["failed"]
+        assert said["succeeded"] or said["failed"]

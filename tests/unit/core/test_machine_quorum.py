@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.placement import Seat
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.joint_quorum import read_tally, write_tally
 from dynamo.core.moves.transitions import founded
-from dynamo.core.quorum import ReadQuorum, Verdict, WriteQuorum
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.tally import ReadTally, Tally, Verdict
 
 MACHINES = {node: node[0] for node in ("a1", "a2", "b1", "b2", "c1")}
 SLOTS = [("a1", None), ("a2", None), ("b1", None)]
 
-moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}] * 2])
+moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}, {"a1", "a2", "b1"}]])
 
 
 @given(data=st.data(), machines=st.lists(st.sampled_from("abcd"), min_size=1, max_size=9))
@@ -41,18 +41,16 @@ def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
 
 
 def writing(sets, slots=SLOTS, machines=2):
-    tally = write_tally(WriteQuorum(n=3, w=2, node_confirms=machines), sets, MACHINES)
-    tally.asked_all(slots)
-    return tally
+    return Tally(WriteQuorum(n=3, w=2, node_confirms=machines), slots, sets, MACHINES)
 
 
 @moving_or_not
 def test_two_copies_on_one_machine_confirm_once(sets):
     tally = writing(sets)
-    tally.stored(primary=True, place="a1")
-    tally.stored(primary=True, place="a2")
+    tally.succeeded("a1")
+    tally.succeeded("a2")
     assert tally.verdict is Verdict.PENDING
-    tally.stored(primary=True, place="b1")
+    tally.succeeded("b1")
     assert tally.verdict is Verdict.MET
 
 
@@ -66,28 +64,26 @@ def test_a_write_that_can_ask_too_few_machines_is_lost_before_it_is_sent(sets):
 @moving_or_not
 def test_the_machine_of_the_last_stand_in_counts(sets):
     tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")])
-    tally.failed(primary=True, place="b1")
-    tally.replaced("a2", "c1")
-    tally.failed(primary=False, place="a2")
-    tally.stored(primary=True, place="a1")
+    tally.failed("b1")
+    tally.asked("c1", "a2")
+    tally.failed("b2")
+    tally.succeeded("a1")
     assert tally.verdict is Verdict.PENDING
-    tally.stored(primary=False, place="a2")
+    tally.succeeded("c1")
     assert tally.verdict is Verdict.MET
 
 
 def reading(sets, **quorum):
-    tally = read_tally(ReadQuorum(n=3, r=2, node_confirms=2, **quorum), sets, MACHINES)
-    tally.asked_all(SLOTS)
-    return tally
+    return ReadTally(ReadQuorum(n=3, r=2, node_confirms=2, **quorum), SLOTS, sets, MACHINES)
 
 
 @moving_or_not
 def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
     tally = reading(sets)
     for node, _ in SLOTS:
-        tally.found(primary=True, place=node)
+        tally.succeeded(node)
     assert tally.verdict is Verdict.MET
-    tally.retracted(primary=True, place="b1")
+    tally.failed("b1")
     assert (tally.verdict, tally.shortfall()) == (Verdict.LOST, ("node_confirms", 2, 1))
 
 
@@ -96,8 +92,8 @@ def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
 @pytest.mark.parametrize("last", ["missing", "failed"])
 def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_ok, last):
     tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
-    tally.missing(primary=True, place="a1")
-    tally.missing(primary=True, place="a2")
+    tally.missing("a1")
+    tally.missing("a2")
     assert tally.verdict is Verdict.PENDING
-    getattr(tally, last)(primary=True, place="b1")
+    getattr(tally, last)("b1")
     assert (tally.verdict is Verdict.MET or tally.only_not_found) == (last == "missing")

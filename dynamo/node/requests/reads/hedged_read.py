@@ -13,7 +13,7 @@ import asyncio
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.joint_quorum import share_of
+from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.siblings import Siblings
@@ -62,17 +62,14 @@ class Hedging:
 
     def choose(self, route: Route, quorum: ReadQuorum) -> Choice | None:
         """The fewest and quickest primaries that meet a quorum; None if all have to be asked."""
-        if quorum.node_confirms > 1 and route.preference.machines:
+        preference = route.preference
+        enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
+        if enough is None or self.env.me in preference.newcomers:
             return None
-        needed, n = max(quorum.needed, quorum.pr), quorum.n
-        if not route.preference.sets:
+        needed, among = enough
+        if among is None:
             return self._latencies.choose(route.slots, needed)
-        # The nodes that keep a moving partition count twice, so few of them meet both quorums.
-        if self.env.me in route.preference.newcomers:
-            return None
-        old, new = route.preference.sets
-        needed = max(needed, share_of(needed, max(len(old), len(new)), n))
-        return self._latencies.choose_among(route.slots, needed, old & new)
+        return self._latencies.choose_among(route.slots, needed, among)
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement

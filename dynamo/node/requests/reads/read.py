@@ -4,7 +4,7 @@ Most reads ask fewer, and come here only if something is unusual (`hedged_read.p
 
 One replica is asked for the whole object, the others only for its clock. Nearly always all clocks
 are equal, and one object crosses the network. If they differ, the objects with unknown values are
-fetched (`copies.py`).
+fetched (`replies.py`).
 
 A read continues after its answer: when the last reply is in, primaries that are behind are sent the
 merged state (`read_repair.py`).
@@ -22,10 +22,10 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.expiry import is_dead
 from dynamo.core.ids import NodeId
-from dynamo.core.joint_quorum import read_tally
-from dynamo.core.quorum import ReadQuorum, Verdict
+from dynamo.core.quorum import ReadQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.tally import ReadTally, Verdict
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -97,8 +97,8 @@ class Read:
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
-        self._tally = tally = read_tally(quorum, route.preference.sets, route.preference.machines)
-        tally.asked_all(route.slots)
+        preference = route.preference
+        self._tally = tally = ReadTally(quorum, route.slots, preference.sets, preference.machines)
         if tally.verdict is Verdict.LOST:
             what, needed, got = tally.shortfall(before_sending=True)
             raise QuorumError(what, needed=needed, got=got, definite=True)
@@ -176,7 +176,6 @@ class Read:
         self._advance()
 
     def _count(self, node: NodeId, reply: Reply | DynamoError, came_s: float) -> None:
-        place = self._stands_in_for[node] or node
         whole = node in self._object_from
         if whole:
             self._awaits_object = False
@@ -184,11 +183,11 @@ class Read:
         if type(reply) is Held and reply.may_lack:
             self._incomplete.add(node)
         if clock is None or node in self._incomplete:
-            self._tally.failed(primary=place == node, place=place)
+            self._tally.failed(node)
         elif clock == MISSING:
-            self._tally.missing(primary=place == node, place=place)
+            self._tally.missing(node)
         else:
-            self._tally.found(primary=place == node, place=place)
+            self._tally.succeeded(node)
         self._replies[node] = reply if clock is None else clock, came_s
         if self._notes is None:
             return
@@ -284,9 +283,7 @@ class Read:
         if not clock:
             del self._copies.clocks[node]
             self._replies[node] = reply, self._env.stopwatch_s()
-            if node not in self._incomplete:
-                place = self._stands_in_for[node] or node
-                self._tally.retracted(primary=place == node, place=place)
+            self._tally.failed(node)
         if self._notes is not None:
             self._notes.fetched(node, self._copies.clocks.get(node), reply)
         self._advance()

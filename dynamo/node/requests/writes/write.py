@@ -25,9 +25,9 @@ from copy import copy
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
-from dynamo.core.joint_quorum import write_tally
-from dynamo.core.quorum import Verdict, WriteQuorum, WriteTally
+from dynamo.core.quorum import WriteQuorum
 from dynamo.core.receipts import Account
+from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
@@ -106,16 +106,13 @@ class Write:
         self._is_passed = False
         self._epoch = route.epoch
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._tally = tally = write_tally(quorum, route.preference.sets, route.preference.machines)
-        tally.asked_all(route.slots)
-        if tally.verdict is Verdict.LOST:
-            raise too_few_nodes(tally)
+        self._tally = tally_of(route, quorum)
         self.done = env.loop.create_future() if done is None else done
 
     @property
     def acks(self) -> int:
         """Number of nodes that have stored the write."""
-        return self._tally.acks
+        return len(self._tally.good)
 
     def check(self, state: bytes) -> None:
         """Before the start: if this node is a stand-in without room for the hint, replace it.
@@ -133,10 +130,10 @@ class Write:
             del self._waiting[me]
             if stand_in is not None:
                 self._waiting[stand_in] = primary
-                self._tally.replaced(primary, stand_in)
-            self._tally.failed(primary=False, place=primary)
+                self._tally.asked(stand_in, primary)
+            self._tally.failed(me)
             if self._tally.verdict is Verdict.LOST:
-                refusal = too_few_nodes(self._tally)
+                refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
                 raise refusal from error
 
@@ -180,7 +177,7 @@ class Write:
             return
         self._replies[node] = reply, self._env.stopwatch_s()
         if not isinstance(reply, DynamoError):
-            tally.stored(primary=stands_in_for is None, place=place)
+            tally.succeeded(node)
         elif type(reply) is PlacementPassed:
             self._begin_anew(node)
             return
@@ -190,7 +187,7 @@ class Write:
                 self._bad_request = copy(reply)  # other writes of a batch may share it
             else:
                 self._cover_failure(place, node, reply)
-            tally.failed(primary=stands_in_for is None, place=place)
+            tally.failed(node)
         if not self.done.done():
             verdict = tally.verdict
             if verdict is Verdict.MET:
@@ -213,11 +210,11 @@ class Write:
 
     def _lost(self) -> RequestError:
         tally = self._tally
-        definite = self._is_definite and tally.settled and not tally.acks
+        definite = self._is_definite and tally.settled and not self.acks
         if definite and self._bad_request is not None:
             return self._bad_request
         what, needed, got = tally.shortfall()
-        return QuorumError(what, needed=needed, got=got, definite=definite, acks=tally.acks)
+        return QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
 
     def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
@@ -237,7 +234,7 @@ class Write:
         self._env.counters.stand_ins_asked += 1
         self._waiting[node] = primary
         self._asked_s[node] = self._env.stopwatch_s()
-        self._tally.replaced(primary, node)
+        self._tally.asked(node, primary)
         if self._notes is not None:
             self._notes.asked(node, primary)
         self._ask(node, primary)
@@ -280,8 +277,19 @@ class Write:
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
 
 
-def too_few_nodes(tally: WriteTally) -> QuorumError:
-    """The error for a write that is refused because too few nodes can be asked."""
+def tally_of(route: Route, quorum: WriteQuorum) -> Tally:
+    """The tally of a write that is about to be sent.
+
+    Raises:
+        QuorumError: too few nodes can be asked; definite.
+    """
+    tally = Tally(quorum, route.slots, route.preference.sets, route.preference.machines)
+    if tally.verdict is Verdict.LOST:
+        raise _too_few_nodes(tally)
+    return tally
+
+
+def _too_few_nodes(tally: Tally) -> QuorumError:
     what, needed, got = tally.shortfall(before_sending=True)
     return QuorumError(what, needed=needed, got=got, definite=True)
 

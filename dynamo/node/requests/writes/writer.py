@@ -13,8 +13,7 @@ from typing import Final, TypeVar
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.joint_quorum import write_tally
-from dynamo.core.quorum import Verdict, WriteQuorum
+from dynamo.core.quorum import WriteQuorum
 from dynamo.core.receipts import encode_receipt
 from dynamo.core.siblings import Context, Heads, Siblings
 from dynamo.errors import (
@@ -33,7 +32,7 @@ from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done
 from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
-from dynamo.node.requests.writes.write import too_few_nodes
+from dynamo.node.requests.writes.write import tally_of
 from dynamo.node.requests.writes.write_pages import PagedWrite, WritePages, until_done
 from dynamo.rpc.messages.replicas import PutDone
 
@@ -113,12 +112,12 @@ class Writer:
         Raises:
             QuorumError: it has too few; definite.
         """
-        tally = write_tally(quorum, route.preference.sets, route.preference.machines)
-        tally.asked_all(route.slots)
-        if tally.verdict is Verdict.LOST:
+        try:
+            tally_of(route, quorum)
+        except QuorumError:
             if trace is not None:
                 trace.begin_write(self._view.me)
-            raise too_few_nodes(tally)
+            raise
 
     async def forwarded(self, put: ClientWrite) -> PutDone:
         """Coordinate a write that a peer forwarded.

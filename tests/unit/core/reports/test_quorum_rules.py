@@ -5,11 +5,10 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.placement import Seat, first
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.joint_quorum import read_tally, write_tally
-from dynamo.core.quorum import ReadTally, Verdict, WriteTally
 from dynamo.core.reports.evidence import Evidence
 from dynamo.core.reports.quorum_rules import Outlook
 from dynamo.core.reports.verdict import judge
+from dynamo.core.tally import ReadTally, Tally, Verdict
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 USUAL = {needing(3, 2): ["type default"]}
@@ -56,14 +55,12 @@ def failing(names, down, refilling, quorums):
         live = [node for node in primaries if node not in down]
         spare = [node for node in names if node not in {*down, *primaries}]
         asked = live + spare[: (len(primaries) - len(live)) * quorums.read.sloppy]
-        read, write = ReadTally(quorums.read), WriteTally(quorums.write)
+        slots = [(node, None if node in live else "down") for node in asked]
+        read, write = ReadTally(quorums.read, slots), Tally(quorums.write, slots)
         for node in asked:
-            read.asked(primary=node in live)
-            write.asked(primary=node in live)
-        for node in asked:
-            answer = read.failed if node in refilling else read.found
-            answer(primary=True) if node in live else read.missing(primary=False)
-            write.stored(primary=node in live)
+            answer = read.failed if node in refilling else read.succeeded
+            answer(node) if node in live else read.missing(node)
+            write.succeeded(node)
         found["reads"].append(read.verdict is not Verdict.MET)
         found["writes"].append(write.verdict is not Verdict.MET)
     return found
@@ -113,12 +110,11 @@ def failing_on_machines(machines, down, quorums):
         preference = ring.preference_list(partition, quorums.read.n)
         slots = preference.slots_among(machines.keys() - down)
         slots = [slot for slot in slots if quorums.read.sloppy or not slot.stands_in_for]
-        read = read_tally(quorums.read, (), preference.machines)
-        write = write_tally(quorums.write, (), preference.machines)
-        for kind, tally, answer in ("reads", read, read.found), ("writes", write, write.stored):
-            tally.asked_all(slots)
-            for node, primary in slots:
-                answer(primary=not primary, place=primary or node)
+        read = ReadTally(quorums.read, slots, (), preference.machines)
+        write = Tally(quorums.write, slots, (), preference.machines)
+        for kind, tally in ("reads", read), ("writes", write):
+            for node, _ in slots:
+                tally.succeeded(node)
             found[kind].append(tally.verdict is not Verdict.MET)
     return found
 

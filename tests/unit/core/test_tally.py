@@ -6,83 +6,75 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.quorum import ReadQuorum, ReadTally, Verdict, WriteQuorum, WriteTally
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.tally import ReadTally, Tally, Verdict
 
 
-def _verdict(tally: WriteTally | ReadTally) -> Verdict:
-    """The current verdict. A function, because mypy assumes that a property does not change."""
-    return tally.verdict
+def _slots(primaries, stand_ins):
+    """The primaries are a, b and c, the stand-ins x and y."""
+    return [(node, None) for node in "abc"[:primaries]] + [
+        *zip("xy"[:stand_ins], "cb", strict=False)
+    ]
 
 
-def _write_tally(primaries: int, stand_ins: int = 0, **quorum: int) -> WriteTally:
-    needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
-    tally = WriteTally(needed)
-    for _ in range(primaries):
-        tally.asked(primary=True)
-    for _ in range(stand_ins):
-        tally.asked(primary=False)
-    return tally
+def _write_tally(primaries, stand_ins=0, **quorum):
+    return Tally(WriteQuorum(n=3, **{"w": 2, **quorum}), _slots(primaries, stand_ins))
 
 
-def _read_tally(primaries: int, stand_ins: int = 0, **quorum: int | bool) -> ReadTally:
-    tally = ReadTally(ReadQuorum(n=3, **{"r": 2, **quorum}))  # type: ignore[arg-type]
-    for _ in range(primaries):
-        tally.asked(primary=True)
-    for _ in range(stand_ins):
-        tally.asked(primary=False)
-    return tally
+def _read_tally(primaries, stand_ins=0, **quorum):
+    return ReadTally(ReadQuorum(n=3, **{"r": 2, **quorum}), _slots(primaries, stand_ins))
 
 
 def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
     tally = _write_tally(3)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    assert tally.verdict is Verdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.PENDING
+    tally.succeeded("b")
+    assert tally.verdict is Verdict.MET
 
 
 def test_write_is_lost_as_soon_as_the_silent_nodes_are_too_few() -> None:
     tally = _write_tally(3, w=3)
-    tally.failed(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.failed("a")
+    assert tally.verdict is Verdict.LOST
     assert tally.shortfall() == ("W", 3, 0)
 
 
 def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() -> None:
     tally = _write_tally(3, w=3)
-    tally.asked(primary=False)
-    tally.failed(primary=True)
-    assert _verdict(tally) is Verdict.PENDING
-    for primary in (True, True, False):
-        tally.stored(primary=primary)
-    assert _verdict(tally) is Verdict.MET
+    tally.asked("x", "a")
+    tally.failed("a")
+    assert tally.verdict is Verdict.PENDING
+    for node in "bcx":
+        tally.succeeded(node)
+    assert tally.verdict is Verdict.MET
 
 
 def test_stand_in_does_not_count_as_primary() -> None:
     tally = _write_tally(2, stand_ins=1, pw=2, w=2)
-    tally.stored(primary=False)
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.failed(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.succeeded("x")
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.PENDING
+    tally.failed("b")
+    assert tally.verdict is Verdict.LOST
     assert tally.shortfall() == ("PW", 2, 1)
 
 
 @pytest.mark.parametrize("quorum", [{"w": 1, "dw": 2}, {"w": 1, "node_confirms": 2}, {"w": 2}])
 def test_write_needs_the_highest_of_its_requirements(quorum: dict[str, int]) -> None:
     tally = _write_tally(3, **quorum)
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.PENDING
+    tally.succeeded("b")
+    assert tally.verdict is Verdict.MET
 
 
 def test_write_without_any_quorum_still_needs_one_copy() -> None:
     tally = _write_tally(3, w=0)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.stored(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    assert tally.verdict is Verdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.MET
 
 
 @pytest.mark.parametrize(
@@ -98,25 +90,25 @@ def test_shortfall_of_a_write_before_anything_is_sent(
     quorum: dict[str, int], primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _write_tally(primaries, stand_ins, **quorum)
-    assert _verdict(tally) is Verdict.LOST
+    assert tally.verdict is Verdict.LOST
     assert tally.shortfall(before_sending=True) == blamed
 
 
 def test_read_is_met_at_the_rth_answer() -> None:
     tally = _read_tally(3)
-    tally.found(primary=True)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.missing(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.PENDING
+    tally.missing("b")
+    assert tally.verdict is Verdict.MET
 
 
 def test_not_found_counts_only_with_notfound_ok() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.missing(primary=True)
-    tally.missing(primary=True)
-    assert _verdict(tally) is Verdict.PENDING, "the third may have it"
-    tally.missing(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.missing("a")
+    tally.missing("b")
+    assert tally.verdict is Verdict.PENDING, "the third may have it"
+    tally.missing("c")
+    assert tally.verdict is Verdict.LOST
     assert tally.only_not_found
 
 
@@ -124,50 +116,50 @@ def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
     patient = _read_tally(3, r=1, notfound_ok=False)
     hasty = _read_tally(3, r=1, notfound_ok=False, basic_quorum=True)
     for tally in (patient, hasty):
-        tally.missing(primary=True)
-        tally.missing(primary=True)
-    assert _verdict(patient) is Verdict.PENDING
-    assert _verdict(hasty) is Verdict.LOST
+        tally.missing("a")
+        tally.missing("b")
+    assert patient.verdict is Verdict.PENDING
+    assert hasty.verdict is Verdict.LOST
 
 
 def test_failure_among_missing_answers_is_not_only_not_found() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.missing(primary=True)
-    tally.failed(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.missing("a")
+    tally.failed("b")
+    assert tally.verdict is Verdict.LOST
     assert not tally.only_not_found
 
 
 def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
     tally = _read_tally(1, stand_ins=2)
-    tally.missing(primary=False)
-    tally.missing(primary=False)
-    assert _verdict(tally) is Verdict.PENDING
-    tally.found(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    tally.missing("x")
+    tally.missing("y")
+    assert tally.verdict is Verdict.PENDING
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.MET
 
 
 def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
     tally = _read_tally(1, stand_ins=2)
-    tally.missing(primary=False)
-    tally.missing(primary=False)
-    tally.failed(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    tally.missing("x")
+    tally.missing("y")
+    tally.failed("a")
+    assert tally.verdict is Verdict.MET
 
 
 def test_stand_in_with_the_key_counts_at_once() -> None:
     tally = _read_tally(2, stand_ins=1)
-    tally.found(primary=False)
-    tally.found(primary=True)
-    assert _verdict(tally) is Verdict.MET
+    tally.succeeded("x")
+    tally.succeeded("a")
+    assert tally.verdict is Verdict.MET
 
 
 def test_retracted_answer_no_longer_counts() -> None:
     tally = _read_tally(2)
-    tally.found(primary=True)
-    tally.found(primary=True)
-    tally.retracted(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.succeeded("a")
+    tally.succeeded("b")
+    tally.failed("b")
+    assert tally.verdict is Verdict.LOST
     assert tally.shortfall() == ("R", 2, 1)
 
 
@@ -184,7 +176,7 @@ def test_shortfall_of_a_read_names_pr_or_r(
     r: int, pr: int, primaries: int, stand_ins: int, blamed: tuple[str, int, int]
 ) -> None:
     tally = _read_tally(primaries, stand_ins, r=r, pr=pr)
-    assert _verdict(tally) is Verdict.LOST
+    assert tally.verdict is Verdict.LOST
     assert tally.shortfall(before_sending=True) == blamed
 
 
@@ -224,25 +216,23 @@ def test_write_tally_agrees_with_a_model(
 ) -> None:
     w, pw, dw, node_confirms = counts
     quorum = WriteQuorum(n=5, w=w, pw=pw, dw=dw, node_confirms=node_confirms)
-    tally = WriteTally(quorum)
+    tally = Tally(quorum, [(i, None if primary else "a") for i, (primary, _) in enumerate(nodes)])
     model = _WriteModel(
         quorum,
         primaries={i for i, (primary, _) in enumerate(nodes) if primary},
         silent=set(range(len(nodes))),
     )
-    for primary, _ in nodes:
-        tally.asked(primary=primary)
-    assert _verdict(tally) is model.verdict()
-    for i, (primary, stores) in enumerate(nodes):
+    assert tally.verdict is model.verdict()
+    for i, (_, stores) in enumerate(nodes):
         model.silent.discard(i)
         if stores:
             model.acked.add(i)
-            tally.stored(primary=primary)
+            tally.succeeded(i)
         else:
-            tally.failed(primary=primary)
-        assert _verdict(tally) is model.verdict()
+            tally.failed(i)
+        assert tally.verdict is model.verdict()
     assert tally.settled
-    assert _verdict(tally) is not Verdict.PENDING
+    assert tally.verdict is not Verdict.PENDING
 
 
 @given(
@@ -250,31 +240,29 @@ def test_write_tally_agrees_with_a_model(
     st.integers(0, 4),
     st.booleans(),
     st.booleans(),
-    st.lists(st.sampled_from(["found", "missing", "failed"]), min_size=1, max_size=4),
+    st.lists(st.sampled_from(["succeeded", "missing", "failed"]), min_size=1, max_size=4),
 )
 def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
     r: int, pr: int, notfound_ok: bool, basic_quorum: bool, answers: list[str]
 ) -> None:
     quorum = ReadQuorum(n=4, r=r, pr=pr, notfound_ok=notfound_ok, basic_quorum=basic_quorum)
-    tally = ReadTally(quorum)
-    for _ in answers:
-        tally.asked(primary=True)
+    tally = ReadTally(quorum, [(node, None) for node in range(len(answers))])
     good = 0
     final = tally.verdict
-    for answer in answers:
-        getattr(tally, answer)(primary=True)
-        good += answer == "found" or (answer == "missing" and notfound_ok)
-        assert (_verdict(tally) is Verdict.MET) == (good >= max(r, pr))
+    for node, answer in enumerate(answers):
+        getattr(tally, answer)(node)
+        good += answer == "succeeded" or (answer == "missing" and notfound_ok)
+        assert (tally.verdict is Verdict.MET) == (good >= max(r, pr))
         if final is Verdict.LOST and not basic_quorum:
-            assert _verdict(tally) is Verdict.LOST, "lost is final"
+            assert tally.verdict is Verdict.LOST, "lost is final"
         final = tally.verdict
     assert final is not Verdict.PENDING
 
 
 def test_lost_read_that_found_something_is_not_only_not_found() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.found(primary=True)
-    tally.missing(primary=True)
-    tally.missing(primary=True)
-    assert _verdict(tally) is Verdict.LOST
+    tally.succeeded("a")
+    tally.missing("b")
+    tally.missing("c")
+    assert tally.verdict is Verdict.LOST
     assert not tally.only_not_found

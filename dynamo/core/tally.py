@@ -1,0 +1,206 @@
+"""Counts the replies to a request against its needs (`needs.py`).
+
+A verdict is *pending*, *met* or *lost*. A request is lost as soon as success from every silent node
+would still be too few, so it fails at once and not at its deadline.
+"""
+
+import enum
+from collections.abc import Iterable, Mapping, Sequence, Set
+from typing import NamedTuple
+
+from dynamo.core.ids import NodeId
+from dynamo.core.needs import Need, Sets, Slots, needs_of
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+
+
+class Verdict(enum.Enum):
+    """What the replies so far decide."""
+
+    PENDING = "pending"
+    MET = "met"
+    LOST = "lost"
+
+
+class Shortfall(NamedTuple):
+    """The requirement that a lost quorum missed, for the error."""
+
+    what: str
+    needed: int
+    got: int
+
+
+class Tally:
+    """Counts the nodes that have done what a request asked. Each is reported once.
+
+    Attributes:
+        good: those nodes.
+    """
+
+    def __init__(
+        self,
+        quorum: ReadQuorum | WriteQuorum,
+        slots: Slots,
+        sets: Sets = (),
+        machines: Mapping[NodeId, str] | None = None,
+    ) -> None:
+        """The nodes in `slots` are asked; `sets` and `machines` are of their preference list."""
+        self._stands_in_for = dict(slots)
+        self._needs = needs_of(quorum, self._stands_in_for.items(), sets, machines or {})
+        self._waiting = set(self._stands_in_for)
+        self.good: set[NodeId] = set()
+
+    def asked(self, stand_in: NodeId, primary: NodeId) -> None:
+        """A stand-in was asked too. Report it before the failure of the node that it replaces."""
+        self._stands_in_for[stand_in] = primary
+        self._waiting.add(stand_in)
+
+    def succeeded(self, node: NodeId) -> None:
+        """A node has the write on disk; or holds a state of the key, which may be a tombstone."""
+        self._waiting.discard(node)
+        self.good.add(node)
+
+    def failed(self, node: NodeId) -> None:
+        """A node refused, was lost, or took too long; also after it has shown a read its clock."""
+        self._waiting.discard(node)
+        self.good.discard(node)
+
+    @property
+    def settled(self) -> bool:
+        """Whether every node that was asked has answered."""
+        return not self._waiting
+
+    @property
+    def verdict(self) -> Verdict:
+        """What the replies so far decide."""
+        return self._verdict(self._needs)
+
+    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
+        """The first need that is not met, of the nodes among which the request is lost.
+
+        Args:
+            before_sending: nothing was sent yet, so count the nodes that could be asked.
+        """
+        lost = next((n for n in self._needs if self._verdict([n]) is Verdict.LOST), self._needs[0])
+        for need in self._needs:
+            nodes = self._waiting | self.good if before_sending else self._answered(need)
+            got = self._count(need, nodes)
+            if got < need.count and (need.places, need.machines) == (lost.places, lost.machines):
+                break
+        return Shortfall(need.what, need.count, got)
+
+    def _verdict(self, needs: Iterable[Need]) -> Verdict:
+        verdict = Verdict.MET
+        for need in needs:
+            if self._count(need, self._sure(need)) < need.count:
+                if self._count(need, self._possible(need)) < need.count:
+                    return Verdict.LOST
+                verdict = Verdict.PENDING
+        return verdict
+
+    def _answered(self, _need: Need) -> Set[NodeId]:
+        return self.good
+
+    def _sure(self, _need: Need) -> Set[NodeId]:
+        return self.good
+
+    def _possible(self, need: Need) -> Set[NodeId]:
+        return self._waiting | self._answered(need)
+
+    def _count(self, need: Need, nodes: Set[NodeId]) -> int:
+        if need.places is not None:
+            nodes = self._in(need.places, nodes)
+        if need.of_primaries:
+            nodes = self._primaries(nodes)
+        return len(nodes if need.machines is None else {need.machines[node] for node in nodes})
+
+    def _in(self, places: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
+        if places is None:
+            return nodes
+        return {node for node in nodes if (self._stands_in_for[node] or node) in places}
+
+    def _primaries(self, nodes: Set[NodeId]) -> Set[NodeId]:
+        return {node for node in nodes if self._stands_in_for[node] is None}
+
+
+class ReadTally(Tally):
+    """Also knows when "not found" counts as an answer.
+
+    From a stand-in it counts only once all primaries have answered or failed. Otherwise two fast
+    stand-ins could outvote the one slow primary that has the value.
+
+    Without `notfound_ok` it does not count among the replicas that *judge*: all, or in a move the
+    old set. New replicas are still copying, so that they hold nothing says nothing about the key.
+    The judges never decide alone that a key is nowhere: the new set may have taken writes alone.
+    """
+
+    def __init__(
+        self,
+        quorum: ReadQuorum,
+        slots: Slots,
+        sets: Sets = (),
+        machines: Mapping[NodeId, str] | None = None,
+    ) -> None:
+        super().__init__(quorum, slots, sets, machines)
+        self._quorum = quorum
+        self._judges = judges = self._needs[0].places
+        self._of_judges = [one for one in self._needs if one.places is judges and not one.machines]
+        self._others: Sequence[Need] = self._needs[len(self._of_judges) :]
+        self._missing: set[NodeId] = set()
+        self._failed: set[NodeId] = set()
+
+    def missing(self, node: NodeId) -> None:
+        """A node holds nothing of the key."""
+        self._waiting.discard(node)
+        self._missing.add(node)
+
+    def failed(self, node: NodeId) -> None:
+        super().failed(node)
+        self._failed.add(node)
+
+    @property
+    def verdict(self) -> Verdict:
+        """What the replies so far decide."""
+        judged, others = self._verdict(self._of_judges), self._verdict(self._others)
+        if judged is Verdict.PENDING and self._quorum.basic_quorum:
+            against = self._not_found() | self._in(self._judges, self._failed)
+            if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
+                judged = Verdict.LOST
+        if others is Verdict.MET or (judged is Verdict.LOST and not self._is_denied()):
+            return judged
+        return others
+
+    @property
+    def may_be_not_found(self) -> bool:
+        """Whether a lost read means "not found" if the nodes with the key hold only tombstones."""
+        return self._is_denied() and self._verdict(self._others) is Verdict.MET
+
+    @property
+    def only_not_found(self) -> bool:
+        """Whether `may_be_not_found`, and no node holds the key."""
+        return not self.good and self.may_be_not_found
+
+    def _not_found(self) -> Set[NodeId]:
+        """The judges that lack the key and do not count."""
+        return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
+
+    def _is_denied(self) -> bool:
+        return bool(self._not_found()) and not self._in(self._judges, self._failed)
+
+    def _answered(self, need: Need) -> Set[NodeId]:
+        if self._missing and (self._quorum.notfound_ok or need in self._others):
+            return self.good | self._missing
+        return self.good
+
+    def _sure(self, need: Need) -> Set[NodeId]:
+        nodes = self._answered(need)
+        if nodes is not self.good and self._primaries(self._in(need.places, self._waiting)):
+            return self.good | self._primaries(self._missing)
+        return nodes
+
+    def _possible(self, need: Need) -> Set[NodeId]:
+        judges, nodes = self._judges, super()._possible(need)
+        # Wait for the last answer: it tells a key that is nowhere from one on too few nodes.
+        is_open = self._is_denied() and not self._in(judges, self.good)
+        if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
+            return nodes | self._missing
+        return nodes
