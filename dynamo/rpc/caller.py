@@ -139,9 +139,9 @@ class Caller(Connection):
         self.flush()
 
     def handle_hello(self, body: Body) -> None:
-        now_s = self._loop.time()
+        now_s, identity = self._loop.time(), self._caller_owner.identity
         try:
-            self._admit(check_answer(self._caller_owner.identity, body, self.node), now_s)
+            self._admit(check_answer(identity, body, self.node, self.proven), now_s)
         except PeerError as error:
             self._end_handshake(error)
             self.abort()

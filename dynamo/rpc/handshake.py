@@ -15,7 +15,8 @@ goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has 
 only if the gate refused. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
-original (`core/cluster/lineage.py`). They are all that release 0.1.0 can be judged by.
+original (`core/cluster/lineage.py`). They are all that release 0.1.0 can be judged by, so nobody
+else may leave out the standing. That release has no TLS, and is refused above level 1.
 
 Requests carry their age relative to the hello (`transit.py`).
 """
@@ -185,7 +186,7 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
         return Judgement(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return Judgement(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
-    return _admit(me, node, Process(start, _printable(address), _program_in(more), theirs))
+    return _admit(me, node, Process(start, _printable(address), _program_in(more), theirs), proven)
 
 
 def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
@@ -195,11 +196,11 @@ def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
     return f"the certificate of {_shown(proven or 'no node')} was shown in the name of {node}"
 
 
-def _admit(me: Identity, node: NodeId, process: Process) -> Judgement:
+def _admit(me: Identity, node: NodeId, process: Process, proven: str | None) -> Judgement:
     mine = me.gate.standing(node)
     if refusal := me.gate.judge(node, process.standing, is_answer=False):
         return Judgement(node, refusal, standing=mine)
-    if refusal := _level_refusal(me, node, process.program):
+    if refusal := _program_refusal(me, node, process, proven):
         return Judgement(node, refusal, incompatible=True)
     return Judgement(node, "", process=process, standing=mine)
 
@@ -231,10 +232,12 @@ def _program_in(more: list[object]) -> Program:
     return Program()
 
 
-def _level_refusal(me: Identity, node: NodeId, program: Program) -> str:
-    """Why one of two nodes is too old for the other; "" if neither is."""
+def _program_refusal(me: Identity, node: NodeId, process: Process, proven: str | None) -> str:
+    """Why one of two nodes is too old for the other, or only pretends to be; "" if neither."""
+    if process.standing is None and (proven is not None or process.program != Program()):
+        return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
     (old, old_node), (new, new_node) = sorted(
-        [(program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
+        [(process.program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
     )
     if new.at <= old.can:
         return ""
@@ -299,8 +302,8 @@ def refuse(
     return frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
-def check_answer(me: Identity, body: Body, wanted: NodeId) -> Process:
-    """Check the answer to a hello, and return the listening process.
+def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = None) -> Process:
+    """Check the answer to a hello, and return the listening process. `proven` is as for `judge`.
 
     Raises:
         HandshakeRefused: the listener refused, or is not the wanted node.
@@ -335,10 +338,10 @@ def check_answer(me: Identity, body: Body, wanted: NodeId) -> Process:
         raise HandshakeRefused(refusal, outdated=outdated)
     match more:
         case [bytes(start), str(address), bytes(), *extras]:
-            program = _program_in(extras)
-            if refusal := _level_refusal(me, wanted, program):
+            process = Process(start, _printable(address), _program_in(extras), theirs)
+            if refusal := _program_refusal(me, wanted, process, proven):
                 raise HandshakeRefused(refusal, incompatible=True)
-            return Process(start, _printable(address), program, theirs)
+            return process
     raise ProtocolError("a welcome has six parts")
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
@@ -12,6 +13,7 @@ from dynamo.node.calls import call
 from dynamo.node.node import Node
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.messages.sync import ReadStates
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, World, until
@@ -105,14 +107,20 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
     in_world(1, FOUR, scenario)
 
 
-@pytest.mark.parametrize(("is_old", "error"), [(False, PeerError), (True, NotReady)])
-def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
-    is_old, error, monkeypatch
+@pytest.mark.parametrize(
+    ("is_old", "is_write", "error"),
+    [(False, True, PeerError), (True, True, NotReady), (True, False, NotReady)],
+)
+def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_who_have(
+    is_old, is_write, error, monkeypatch
 ) -> None:
-    if is_old:  # release 0.1.0 sends no standing
+    if is_old:  # release 0.1.0 sends no standing, and names no version
         monkeypatch.setattr("dynamo.rpc.handshake._with", lambda _standing: {})
+        monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: Program())
 
     async def scenario(world: World) -> None:
+        for machine in world.machines.values() if is_old else ():
+            machine.level_max = 1
         await world.start_all()
         there = world.node(N1)
         record = there.view.membership.get(N3)
@@ -122,12 +130,13 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_to_those_who_have(
             EMPTY.write(Actor(b"actor--a"), encode_value(Value(body=b"x")), {}, 0)
         )
 
-        async def write(node: Node) -> Reply:
+        async def ask(node: Node) -> Reply:
             there.view.learn(record.removed().to_fact())
-            return await call(node.dispatch.send, N1, ReplicaPut(key, state, ""), 2.0)
+            request = ReplicaPut(key, state, "") if is_write else ReadStates([key])
+            return await call(node.dispatch.send, N1, request, 2.0)
 
         with pytest.raises(error):
-            await world.call(N3, write)
+            await world.call(N3, ask)
         await until(lambda: not world.node(N3).serving, within_s=5)
         assert there.stores.of(key) == (None, {})
 

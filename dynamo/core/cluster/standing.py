@@ -97,9 +97,9 @@ def relation_of(mine: Standing, theirs: Standing) -> Relation:
     is_running = only_mine & _members(theirs.reached) or only_theirs & _members(mine.reached)
     if only_mine and only_theirs and is_running:
         return Relation.RIVALS
-    if theirs.you_are_removed:
-        return Relation.REMOVED
-    return Relation.REMOVER if mine.you_are_removed else Relation.PEERS
+    if mine.you_are_removed:  # first, because the word of a removed node removes nobody
+        return Relation.REMOVER
+    return Relation.REMOVED if theirs.you_are_removed else Relation.PEERS
 
 
 def _are_strangers(mine: Standing, theirs: Standing) -> bool:

@@ -13,7 +13,7 @@ A request to a peer passes these layers; each forwards what is not its business:
 import asyncio
 from collections.abc import Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady
@@ -27,8 +27,12 @@ from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Fence, Request
+from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.server import Respond
 from dynamo.storage.fetching import Fetcher
+
+_FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
+"""A removed node of release 0.1.0 passes the gate, and needs these to hear of its removal."""
 
 
 class Dispatch:
@@ -72,12 +76,10 @@ class Dispatch:
 
     def _answer(self, request: Request[Any], asked: Asked) -> None:
         peer = asked.node
-        if request.is_write:
-            if self._view.is_removed(peer):
-                # Release 0.1.0 passes the gate, and may send data that was deleted since.
-                raise NotReady(f"{peer} was removed from the cluster")
-            if self._own.removed:
-                raise NotReady(f"{self._view.me} was removed from the cluster")
+        if self._view.is_removed(peer) and type(request) not in _FOR_REMOVED:
+            raise NotReady(f"{peer} was removed from the cluster")
+        if request.is_write and self._own.removed:
+            raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not Fence.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
         if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):

@@ -94,7 +94,7 @@ def request(
     Args:
         number: on the wire.
         fence: how the receiver checks its epoch.
-        is_write: it changes what the receiver stores, so it is refused from and by removed nodes.
+        is_write: it changes what the receiver stores, so a removed node refuses it.
         level: it is sent only to nodes whose program knows this level.
         or_else: a further reply, which the layer that sends the request hides from its callers.
     """

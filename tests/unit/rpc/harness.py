@@ -54,10 +54,13 @@ def identity(
 
 
 class OpenGate:
-    """Says nothing, and refuses nobody."""
+    """Refuses nobody. By default it says nothing, as release 0.1.0."""
+
+    def __init__(self, says=None):
+        self._says = says
 
     def standing(self, peer):
-        return None
+        return self._says
 
     def judge(self, peer, theirs, *, is_answer):
         return ""

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, Mark, forget_start
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.standing import NAMES_MAX, Standing, names
@@ -23,6 +24,7 @@ from dynamo.rpc.handshake import (
     welcome,
 )
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
+from dynamo.tls.names import node_uri
 from tests.unit.rpc.harness import N1, N2, N3, identity
 
 ME = identity(N2)
@@ -34,6 +36,17 @@ def test_a_node_of_the_cluster_is_accepted() -> None:
     assert check_answer(identity(N1), welcome(ME)[4:], N2) == Process(
         b"the diskfirst___", "n2:9098"
     )
+
+
+@pytest.mark.parametrize(
+    ("with_tls", "program"), [(True, Program()), (False, Program("0.2.0", 2, 1))]
+)
+def test_only_the_first_release_may_leave_out_its_standing(with_tls, program):
+    silent = replace(identity(N1), program=lambda: program)
+    proven = node_uri("books", N1) if with_tls else None
+    assert "standing" in judge(ME, hello(silent, N2)[4:], proven).refusal
+    with pytest.raises(HandshakeRefused, match="standing"):
+        check_answer(ME, welcome(silent)[4:], N1, proven)
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dynamo.core.cluster.standing import Standing
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
 from dynamo.rpc.instances import Instances
@@ -14,16 +15,26 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.server import Server
 from dynamo.rpc.wire import TcpWire
 from tests.cluster.harness import free_base_port
-from tests.unit.rpc.harness import N2, SILENCE_S, answer_done, identity, peering, until
+from tests.unit.rpc.harness import (
+    N1,
+    N2,
+    SILENCE_S,
+    OpenGate,
+    answer_done,
+    identity,
+    peering,
+    until,
+)
 from tests.unit.tls.certs import issued, loaded
 
+GATE = OpenGate(Standing())
 PUT = ReplicaPut(b"k", b"a value that nobody may see", "")
 
 
 @asynccontextmanager
 async def listening(certificates, *, requires_tls=True):
     me, address = (
-        replace(identity(N2), requires_tls=requires_tls),
+        replace(identity(N2), gate=GATE, requires_tls=requires_tls),
         Address("127.0.0.1", free_base_port(1)),
     )
     server = Server(TcpWire(certificates), me, Instances(SILENCE_S), answer_done)
@@ -36,7 +47,7 @@ async def listening(certificates, *, requires_tls=True):
 
 async def put(address, certificates):
     wire = TcpWire(certificates, dials_tls=certificates is not None)
-    async with peering({N2: address}, wire=wire) as peers:
+    async with peering({N2: address}, replace(identity(N1), gate=GATE), wire=wire) as peers:
         return await peers.call(N2, PUT, 5.0)
 
 

@@ -52,6 +52,11 @@ def test_a_removal_on_one_side_only_counts():
     assert relation_of(remover, removed) is Relation.REMOVER
 
 
+def test_a_removed_node_is_not_believed_that_its_remover_is_removed_too():
+    mine = standing("b", "a", you_are_removed=True)
+    assert relation_of(mine, standing("ab", "b", you_are_removed=True)) is Relation.REMOVER
+
+
 @pytest.mark.parametrize(
     ("disk", "listed", "epoch", "is_past"),
     [(b"a", b"b", 6, True), (b"a", b"b", 4, False), (b"a", b"a", 6, False), (b"", b"b", 6, False)],
