@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import msgpack
+import msgspec
 
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, from_body, to_text
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, PROPERTIES, Fact, Revision, decode_revision
@@ -150,7 +151,7 @@ def decode_changes(fact: Fact) -> BucketChanges:
     try:
         is_object = fact.body[:1] == b"{"
         changes = _replacing(fact.body, revision) if is_object else _unpacked(fact.body)
-    except Exception as error:  # msgpack raises many kinds
+    except Exception as error:  # the decoders raise many kinds
         raise CodecError(f"not the changes of a bucket: {error}") from error
     if changes.latest != revision:
         raise CodecError(f"the changes of a bucket are of {changes.latest}, not of {revision}")
@@ -165,15 +166,14 @@ def _replacing(body: bytes, revision: Revision) -> BucketChanges:
 
 
 def _unpacked(body: bytes) -> BucketChanges:
-    reset, *since = msgpack.unpackb(body)
+    decode = msgspec.msgpack.decode
+    reset, *since = decode(body, type=list[msgspec.Raw])
     settings = {}
-    for number, by, given in since:
+    for part in since:
+        number, by, given = decode(part, type=tuple[int, str, dict[bytes, bytes]])
         revision = _revision(number, by)
-        for name, value in given.items():
-            if type(name) is not bytes or type(value) is not bytes:
-                raise CodecError("names and values are JSON text")
-            settings[name] = Setting(revision, value)
-    return BucketChanges(reset=_revision(*reset), settings=settings)
+        settings |= {name: Setting(revision, value) for name, value in given.items()}
+    return BucketChanges(reset=_revision(*decode(reset, type=tuple[int, str])), settings=settings)
 
 
 def _revision(number: int, by: str) -> Revision:

@@ -5,6 +5,9 @@ kind has a join of its own. So nodes that exchange facts in any order, any numbe
 with equal books (Dynamo 4.8.1: "an eventually consistent view of membership"). The book does not
 interpret facts: member records, bucket types and bucket properties define their names, versions and
 bodies.
+
+Facts come from peers, so each is decoded by its declared shape. Without one, a decoder makes room
+for every list that the bytes announce, however deeply they are nested.
 """
 
 import hashlib
@@ -13,6 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 import msgpack
+import msgspec
 
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import CodecError, ProtocolError
@@ -108,17 +112,12 @@ def decode_fact(data: bytes) -> Fact:
     if len(data) > FACT_BYTES_MAX and not _is_placement(data):
         raise CodecError(f"a fact has at most {FACT_BYTES_MAX} bytes, got {len(data)}")
     try:
-        fields = msgpack.unpackb(data)
-    except Exception as error:  # msgpack raises many kinds, ValueError and its own among them
+        fact = msgspec.msgpack.decode(data, type=Fact)
+    except msgspec.DecodeError as error:
         raise CodecError(f"not a fact: {error}") from error
-    if (
-        type(fields) is not list
-        or len(fields) != 3
-        or any(type(field) is not bytes for field in fields)
-        or not 1 < len(fields[0]) <= NAME_BYTES_MAX
-    ):
-        raise CodecError("a fact must be a name, a version and a body")
-    return Fact(*fields)
+    if not 1 < len(fact.name) <= NAME_BYTES_MAX:
+        raise CodecError(f"the name of a fact has 2 to {NAME_BYTES_MAX} bytes")
+    return fact
 
 
 def _is_placement(encoded: bytes) -> bool:

@@ -13,16 +13,15 @@ Records are sent at every level, so they name no machine, and a gateway's has th
 
 import enum
 from dataclasses import dataclass, replace
-from typing import TypeVar
+from typing import Annotated
 
 import msgpack
+import msgspec
 
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.ids import Address, NodeId, is_node_id
 from dynamo.errors import CodecError
-
-_T = TypeVar("_T")
 
 TOKENS_MAX = 65536
 INCARNATION_MAX = 2**48 - 1
@@ -109,6 +108,23 @@ def can_be_superseded(fact: Fact) -> bool:
     )
 
 
+_Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
+_Token = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """A member record in msgpack. Those of format 2 have no start."""
+
+    incarnation: Annotated[int, msgspec.Meta(ge=1, le=INCARNATION_MAX)]
+    state: MemberState
+    rpc: tuple[str, _Port]
+    http: tuple[str, _Port]
+    weight: Annotated[int, msgspec.Meta(ge=1, le=1000)]
+    zone: str
+    tokens: Annotated[tuple[_Token, ...], msgspec.Meta(max_length=TOKENS_MAX)]
+    start: Annotated[bytes, msgspec.Meta(max_length=START_BYTES)] = b""
+
+
 def decode_member(fact: Fact) -> MemberRecord:
     """The record in a fact whose name begins with `MEMBER`.
 
@@ -117,50 +133,13 @@ def decode_member(fact: Fact) -> MemberRecord:
     """
     try:
         node_id = fact.name[1:].decode("ascii")
-        # Records of format 2 have no start.
-        incarnation, state, rpc, http, weight, zone, tokens, *start = msgpack.unpackb(fact.body)
-        record = MemberRecord(
-            node_id=NodeId(node_id),
-            incarnation=_checked(incarnation, int),
-            state=MemberState(state),
-            rpc=_address(rpc),
-            http=_address(http),
-            weight=_checked(weight, int),
-            zone=_checked(zone, str),
-            tokens=tuple(_checked(token, int) for token in tokens),
-            start=_checked(start[0], bytes) if start else b"",
-        )
-    except CodecError:
-        raise
-    except Exception as error:  # msgpack and the conversions raise many kinds
+        body = msgspec.msgpack.decode(fact.body, type=_Body)
+    except (msgspec.DecodeError, UnicodeError) as error:
         raise CodecError(f"not a member record: {error}") from error
-    if (
-        not is_node_id(node_id)
-        or not 0 < record.incarnation <= INCARNATION_MAX
-        or not 0 < record.weight <= 1000
-        or len(record.tokens) > TOKENS_MAX
-        or len(record.start) > START_BYTES
-        or len(start) > 1
-        or any(token < 0 for token in record.tokens)
-        or fact.version != _version(record.incarnation, record.state)
-    ):
-        raise CodecError(f"a member record of {node_id!r} is out of its limits")
-    return record
-
-
-def _checked(value: object, wanted: type[_T]) -> _T:
-    if type(value) is not wanted:
-        raise CodecError(f"a member record holds a {type(value).__name__}")
-    return value
-
-
-def _address(fields: object) -> Address:
-    if type(fields) is not list or len(fields) != 2:
-        raise CodecError("an address is a host and a port")
-    port = _checked(fields[1], int)
-    if not 0 <= port <= 65535:
-        raise CodecError(f"{port} is not a port")
-    return Address(_checked(fields[0], str), port)
+    if not is_node_id(node_id) or fact.version != _version(body.incarnation, body.state):
+        raise CodecError(f"a member record of {node_id!r} has a wrong name or version")
+    addresses = {"rpc": Address(*body.rpc), "http": Address(*body.http)}
+    return MemberRecord(node_id=NodeId(node_id), **msgspec.structs.asdict(body) | addresses)
 
 
 class Membership:

@@ -56,6 +56,9 @@ ZONE_CHARS_MAX: Final = 64
 SEAT_LEVEL: Final = 2
 """From this level on, a seat may name a machine or have a weight of 0."""
 
+COUNTED: Final = msgspec.Meta(max_length=2**16)
+"""No cluster has more partitions, members or settings, so a longer list is not even decoded."""
+
 _BORN_MS_MAX: Final = 2**63
 
 _VERSION: Final = struct.Struct(">?QQ")
@@ -276,14 +279,14 @@ _Nodes = Annotated[list[_Number], msgspec.Meta(min_length=1, max_length=N_MAX)]
 class _Body(msgspec.Struct, array_like=True, kw_only=True):
     """A placement in msgpack. Nodes are numbered by their place in `members`."""
 
-    members: list[tuple[NodeId, Seat]]
-    replicas: Annotated[list[_Nodes], msgspec.Meta(min_length=1)]
-    targets: dict[_Number, _Nodes]
-    changed: list[_Number]
-    counts: list[tuple[Annotated[bytes, msgspec.Meta(min_length=1)], _N, _N]]
-    resizing: list[_Number]
+    members: Annotated[list[tuple[NodeId, Seat]], COUNTED]
+    replicas: Annotated[list[_Nodes], COUNTED, msgspec.Meta(min_length=1)]
+    targets: Annotated[dict[_Number, _Nodes], COUNTED]
+    changed: Annotated[list[_Number], COUNTED]
+    counts: Annotated[list[tuple[Annotated[bytes, msgspec.Meta(min_length=1)], _N, _N]], COUNTED]
+    resizing: Annotated[list[_Number], COUNTED]
     copies_done: _Number
-    queued: list[_Number] = []
+    queued: Annotated[list[_Number], COUNTED] = []
 
 
 @lru_cache(maxsize=4)  # it is checked when it is heard, and used when it is stored

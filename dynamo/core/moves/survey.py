@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from dynamo.core.cluster.placement import Placement, Seat, SeatState
+from dynamo.core.cluster.placement import COUNTED, Placement, Seat, SeatState
 from dynamo.core.cluster.zones import sites_of
 from dynamo.core.ids import NodeId
 from dynamo.core.moves.agreement import is_quorum
@@ -46,11 +46,11 @@ class Progress:
     seat: Seat
     awaits_level: bool = False
     born_ms: int | None = None
-    copied: frozenset[int] = frozenset()
+    copied: Annotated[frozenset[int], COUNTED] = frozenset()
     copy_s: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
     copy_bytes_per_s: Annotated[int, msgspec.Meta(ge=0)] = 0
     obstacle: Annotated[str, msgspec.Meta(max_length=OBSTACLE_CHARS_MAX)] = ""
-    failing: frozenset[NodeId] = frozenset()
+    failing: Annotated[frozenset[NodeId], COUNTED] = frozenset()
     is_empty: bool = False
     is_undecided: bool = False
     refills: bool = False

@@ -29,6 +29,9 @@ from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
 PLANS_MAX: Final = 64
 """The plans that a node remembers; the oldest are forgotten."""
 
+CHANGES_BYTES_MAX: Final = 2**20
+"""Of the changes that a peer tells; enough to name each of a thousand members in every list."""
+
 PLANNING_MAX: Final = 8
 """The plans that may be computed or wait for that; further ones are refused."""
 
@@ -127,7 +130,7 @@ class Plans(Part):
 
     async def _changes_of(self, plan: str) -> Changes:
         for reply in (await self._surveys.call_all(ReadPlan(plan[:40]))).values():
-            if isinstance(reply, PlanHeld):
+            if isinstance(reply, PlanHeld) and len(reply.changes) <= CHANGES_BYTES_MAX:
                 with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                     return msgspec.json.decode(reply.changes, type=Changes)
         raise BadRequest(f"no node that answers knows a plan {plan!r:.40}: plan again")

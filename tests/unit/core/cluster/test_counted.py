@@ -1,0 +1,48 @@
+"""What a peer sends is counted before memory is taken for it."""
+
+import tracemalloc
+
+import msgpack
+import pytest
+
+from dynamo.core.buckets.bucket_changes import decode_changes
+from dynamo.core.cluster.facts import Fact, Revision, decode_fact
+from dynamo.core.cluster.membership import decode_member
+from dynamo.core.cluster.placement import decode_placement
+from dynamo.core.moves.survey import decode_progress
+from dynamo.errors import CodecError
+from tests.unit.core.moves.clusters import born
+
+PLACEMENT = born(3, "ab", partitions=8).to_fact()
+MANY = 200_000
+
+
+def announced(size_bytes):
+    """Lists in lists, of which each claims an item for every byte."""
+    return ((b"\xdc" + (60_000).to_bytes(2, "big")) * 100).ljust(size_bytes, b"\x00")
+
+
+CASES = {
+    "fact": lambda: (decode_fact, announced(MANY)),
+    "large fact": lambda: (decode_fact, msgpack.packb([b"ring", [[]] * 2 * MANY, b""])),
+    "member": lambda: (decode_member, Fact(b"mn1", b"", announced(MANY))),
+    "bucket": lambda: (decode_changes, Fact(b"pb", Revision(1, "n1").encode(), announced(100_000))),
+    "placement": lambda: (
+        decode_placement,
+        PLACEMENT._replace(body=msgpack.packb([[], [[0]] * MANY])),
+    ),
+    "progress": lambda: (decode_progress, msgpack.packb({"copied": [*range(MANY)]})),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_many_small_things_are_refused_before_they_are_built(case):
+    decode, sent = CASES[case]()
+    tracemalloc.start()
+    try:
+        with pytest.raises(CodecError):
+            decode(sent)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2**20
