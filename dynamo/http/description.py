@@ -28,8 +28,9 @@ Any node takes any request. `Accept` chooses between forms of an answer, `Accept
 honoured, and an unknown query parameter is ignored. A method that a path does not have is answered
 `405` with `Allow`, a path that does not exist `404`, a method that HTTP does not have `501`.
 Names in paths are bytes: each part is percent-decoded by itself, and `+` is a blank.
-Before its path is looked at, a request may be answered `400`, if it is none; `431`, if its head is
-too large; `503`, if too much is at work or held. The connection ends with a `400` or `431`.
+Before its path is looked at, a request may be answered `400`, if it is none; `411`, if it is of
+HTTP/1.0 and its content has no length; `431`, if its head is too large; `503`, if too much is at
+work or held. The connection ends with a `400`, `411` or `431`.
 Where logins are required, `x-permissions` names the grants that an operation needs.
 Answers with values carry `X-Riak-Meta-...` and `X-Riak-Index-...` as they were stored.
 """

@@ -165,6 +165,20 @@ def check_lines(lines: list[Line]) -> None:
             raise Unreadable(f"a line has at most {HEADER_LINE_BYTES_MAX} bytes, got {size_bytes}")
 
 
+def check_length(method: bytes, fields: Fields) -> None:
+    """Check a head of HTTP/1.0, where a body may follow unannounced (RFC 1945, 7.2.2).
+
+    The parser would take such a body for empty. A request without `Content-Type` stores no value,
+    and may be one that has no body.
+
+    Raises:
+        Unreadable: it has content of an unknown length.
+    """
+    has_content = method in (b"PUT", b"POST") and "Content-Type" in fields.headers
+    if has_content and fields.content_length is None and not fields.has_body:
+        raise Unreadable("a PUT or POST of HTTP/1.0 needs Content-Length, also for no content", 411)
+
+
 def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
     """The lines of a request whose target is no plain path: a URL's host replaces `Host`.
 

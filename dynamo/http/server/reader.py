@@ -22,6 +22,7 @@ from dynamo.http.server.heads import (
     Unreadable,
     cached_fields_of,
     check_bounds,
+    check_length,
     check_lines,
     fields_of,
     with_host_of,
@@ -183,6 +184,8 @@ class RequestReader:
         is_http_1_0 = may_be_old and parser.get_http_version() < "1.1"
         if not fields.has_host and not is_http_1_0:
             raise Unreadable("not a request: it has no Host")
+        if is_http_1_0:
+            check_length(parser.get_method(), fields)
         body = NO_BODY
         if fields.has_body or fields.expects_continue:
             expects_continue = fields.expects_continue and not is_http_1_0

@@ -124,3 +124,13 @@ def test_chunks_from_an_old_client_end_the_connection():
     head = b"PUT /a HTTP/1.0\r\nConnection: keep-alive\r\n"
     found, _ = read(head + b"Content-Length: 1\r\n\r\nx", head + CHUNKED + b"0\r\n\r\n")
     assert [request.keeps_alive for request, _ in found] == [True, False]
+
+
+@pytest.mark.parametrize("method", [b"PUT", b"POST"])
+def test_content_of_an_old_client_needs_a_length(method):
+    head = method + b" /a HTTP/1.0\r\nContent-Type: text/plain\r\n"
+    found, error = read(head + b"\r\n", b"value")
+    assert (found, error.status) == ([], 411)
+    for whole in (head + b"Content-Length: 0\r\n\r\n", method + b" /a HTTP/1.0\r\n\r\n"):
+        found, error = read(whole)
+        assert (len(found), error) == (1, None)
