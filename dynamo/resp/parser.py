@@ -148,6 +148,8 @@ class Parser:
 
     def _inline(self, limits: Limits) -> list[bytes] | None:
         data, at = self._data, self._at
+        if data.startswith(b"\0\0", at):  # the hello of a node, which has no line end
+            raise Malformed("this port is for Redis clients, not for nodes")
         end = data.find(b"\n", at, at + limits.line_bytes_max)
         if end < 0:
             if len(data) - at >= limits.line_bytes_max:

@@ -29,6 +29,15 @@ _SMALL_BYTES = LIST_LEN_MAX
 _SIZE = struct.Struct(">I")
 _SIZE_BYTES = _SIZE.size
 
+_NEEDS_RPC_PORT = "seeds and peer_addresses need the rpc_port of a node"
+_OTHER_PROTOCOLS = (
+    (b"HTTP", f"that is an HTTP port; {_NEEDS_RPC_PORT}"),
+    ((b"-ERR", b"-NOA", b"-DEN"), f"that is a Redis port; {_NEEDS_RPC_PORT}"),
+    ((b"GET ", b"HEAD", b"PUT ", b"POST", b"DELE"), "an HTTP client came; it needs the http_port"),
+    ((b"*", b"PING"), "a Redis client came; it needs the redis_port"),
+)
+"""How their streams begin. Read as a length, each of these is above `FRAME_BYTES_MAX`."""
+
 Body = bytes | bytearray
 
 
@@ -113,6 +122,9 @@ class Decoder:
         return taken + missing
 
     def _too_large(self, size: int) -> ProtocolError:
+        for start, what in _OTHER_PROTOCOLS:
+            if _SIZE.pack(size).startswith(start):
+                return ProtocolError(what)
         return ProtocolError(f"a frame of {size} bytes, the most is {self.frame_bytes_max}")
 
 

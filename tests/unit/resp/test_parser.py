@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.resp.parser import WORD_BYTES, Limits, Malformed, Parser
+from dynamo.rpc.frames import frame
 from tests.unit.resp.talk import encoded
 
 LIMITS = Limits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
@@ -93,3 +94,10 @@ def test_inline_commands_have_quotes_and_escapes(line, words):
 def test_an_error_comes_as_soon_as_it_shows(data, said):
     (error,) = parsed(data)
     assert said in error
+
+
+def test_the_hello_of_a_node_is_refused_at_once():
+    parser = Parser()
+    parser.feed(frame(b"hello"))
+    with pytest.raises(Malformed):
+        parser.take(LIMITS)

@@ -294,3 +294,9 @@ def test_an_encoder_works_after_an_error() -> None:
     with pytest.raises(BadRequest):
         encoder.request(1, ReplicaPut(b"k", bytes(2 * MIB), ""), 1000, 0)
     assert encoder.request(2, Heartbeat(), 1000, 0) == good
+
+
+@pytest.mark.parametrize("answer", [b"HTTP/1.1 501 Not Implemented", b"-ERR Protocol error"])
+def test_the_answer_of_a_port_for_clients_names_the_right_port(answer):
+    with pytest.raises(ProtocolError, match="rpc_port"):
+        Decoder(4096).feed(answer)

@@ -120,9 +120,16 @@ def test_no_answer_of_a_peer_disturbs_calls_to_others(greets: bool, data: bytes)
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\nHost: n2\r\n\r\n", b"\x16\x03\x01\x02\x00"])
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b"GET / HTTP/1.1\r\nHost: n2\r\n\r\n", "http_port"),
+        (b"*1\r\n$4\r\nPING\r\n", "redis_port"),
+        (b"\x16\x03\x01\x02\x00", "the most is 4096"),
+    ],
+)
 async def test_a_wrong_kind_of_client_is_named_in_the_log_once(
-    data: bytes, caplog: pytest.LogCaptureFixture
+    data: bytes, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with serving() as (server, wire):
         for _ in range(3):
@@ -131,7 +138,7 @@ async def test_a_wrong_kind_of_client_is_named_in_the_log_once(
     [record] = caplog.records
     assert record.__dict__["msg"] == "protocol broken"
     assert record.__dict__["address"].startswith("127.0.0.1:")
-    assert "the most is 4096" in record.__dict__["reason"]
+    assert reason in record.__dict__["reason"]
 
 
 async def test_many_connections_that_say_nothing_do_not_hinder_a_node() -> None:
