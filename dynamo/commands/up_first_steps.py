@@ -4,6 +4,7 @@ import shlex
 
 from rich.console import Console
 
+from dynamo.config import NodeConfig
 from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, CERTS
 from dynamo.local.locks import ADMIN
@@ -11,17 +12,21 @@ from dynamo.tls.names import CA_FILE
 
 
 def print_first_steps(cluster: LocalCluster, console: Console) -> None:
-    """Print the addresses of the nodes, and how to connect."""
-    for node in cluster.nodes.values():
+    """Print the addresses of the nodes that run, and how to connect."""
+    nodes = [node for node in cluster.nodes.values() if node.pid is not None]
+    if not nodes:
+        return
+    for node in nodes:
         console.print(
             f"{node.node_id}: HTTP on {node.url}, peers on {node.config.rpc_address},"
             f" process {node.pid}, log {node.log_path}"
         )
+    urls = [node.url for node in nodes]
     if cluster.is_secure:
-        _print_login(cluster, console)
+        _print_login(cluster, urls, console)
     else:
-        _print_requests(cluster, console)
-    _print_redis_ports(cluster, console)
+        _print_requests(urls, console)
+    _print_redis_ports(cluster, [node.config for node in nodes], console)
     if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
         console.print(
             f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
@@ -30,8 +35,7 @@ def print_first_steps(cluster: LocalCluster, console: Console) -> None:
     console.print("\nCtrl-C stops all nodes.")
 
 
-def _print_redis_ports(cluster: LocalCluster, console: Console) -> None:
-    configs = [node.config for node in cluster.nodes.values()]
+def _print_redis_ports(cluster: LocalCluster, configs: list[NodeConfig], console: Console) -> None:
     if ports := [str(config.redis_port) for config in configs if config.redis_port]:
         cli = "redis-cli"
         if cluster.is_secure:
@@ -48,8 +52,8 @@ def _print_redis_ports(cluster: LocalCluster, console: Console) -> None:
             console.print(f"{config.node_id} serves no Redis clients: port {port} is not available")
 
 
-def _print_requests(cluster: LocalCluster, console: Console) -> None:
-    first, last = cluster.urls[0], cluster.urls[-1]
+def _print_requests(urls: list[str], console: Console) -> None:
+    first, last = urls[0], urls[-1]
     through = " through one node and a read through another" if first != last else " and a read"
     console.print(f"\nTry, in another terminal, a write{through}:")
     console.print(
@@ -60,7 +64,7 @@ def _print_requests(cluster: LocalCluster, console: Console) -> None:
     console.print(f"\nThe console is at {first}/console")
 
 
-def _print_login(cluster: LocalCluster, console: Console) -> None:
+def _print_login(cluster: LocalCluster, urls: list[str], console: Console) -> None:
     """Commands that read the password from its file, so that it is in no process list."""
     directory = cluster.data_dir.absolute()
     login, ca = (shlex.quote(str(directory / name)) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
@@ -68,14 +72,13 @@ def _print_login(cluster: LocalCluster, console: Console) -> None:
         f"\nThe cluster needs a login. The user {ADMIN} may do everything, and its password is in"
         f" {login}. In another terminal:"
     )
-    console.print(f"  export DYNAMO_NODES={cluster.urls[0]}")
+    console.print(f"  export DYNAMO_NODES={urls[0]}")
     console.print(f"  export DYNAMO_LOGIN_FILE={login}")
     console.print(f"  export DYNAMO_CA_FILE={ca}")
     console.print("  dynamo put b k hello")
     console.print(
         """  sed 's/^/user=/' "$DYNAMO_LOGIN_FILE" | curl -K - --cacert "$DYNAMO_CA_FILE" """
-        f"{cluster.urls[-1]}/buckets/b/keys/k"
+        f"{urls[-1]}/buckets/b/keys/k"
     )
     console.print("  dynamo user add shop")
-    first = next(iter(cluster.nodes.values()))
-    console.print(f"\nThe console is at {first.url}/console; from this machine also with http://")
+    console.print(f"\nThe console is at {urls[0]}/console; from this machine also with http://")

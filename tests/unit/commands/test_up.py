@@ -3,12 +3,14 @@
 import io
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
 
 from dynamo.client.reports import Load
 from dynamo.commands.up import NodeView, events, overview
+from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
@@ -104,3 +106,18 @@ def test_nodes_that_there_is_no_room_for_are_counted(tmp_path: Path) -> None:
     assert len(lines) == 7
     assert lines[-1].startswith("4 ")
     assert shown(tmp_path, 6, width=80, height=8)[-1].startswith("n6 ")
+
+
+@pytest.mark.parametrize("pids", [(None, 7), (None, None)])
+def test_the_first_steps_lead_to_no_node_that_has_exited(pids):
+    nodes = {
+        name: SimpleNamespace(
+            node_id=name, url=f"http://{name}", log_path="log", pid=pid, config=config
+        )
+        for name, pid in zip(("n1", "n2"), pids, strict=True)
+        for config in [NodeConfig(node_id=name, data_dir=Path("data"))]
+    }
+    console = Console(file=io.StringIO())
+    print_first_steps(SimpleNamespace(nodes=nodes, is_secure=False, founders=2), console)
+    printed = console.file.getvalue()
+    assert ("n1" in printed, "curl" in printed) == (False, any(pids))
