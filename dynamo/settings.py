@@ -81,12 +81,14 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     for variable, setting in given.items():
         tables[setting.table][setting.name] = variables.value_of(variable, environment[variable])
     try:
-        return _of_node(path, tables)
+        settings = _of_node(path, tables)
     except ConfigError as error:
         for variable, setting in given.items():
             if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
                 error.add_note(f"{setting.name} is from the variable {variable}, not the file.")
         raise
+    variables.check_data_dir(environment, settings.node.data_dir)
+    return settings
 
 
 def _of_node(path: Path, tables: Mapping[str, _Raw]) -> Settings:

@@ -5,9 +5,12 @@
 """
 
 import difflib
+import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import fields
+from pathlib import Path
 from typing import Final, NamedTuple, get_origin, get_type_hints
 
 from dynamo.config import ClusterConfig, NodeConfig
@@ -17,6 +20,16 @@ _PREFIX: Final = "DYNAMO_"
 _OF_CLIENTS: Final = frozenset(
     _PREFIX + name for name in ("NODES", "USER", "PASSWORD", "LOGIN_FILE", "CA_FILE")
 )
+
+_QUOTES: Final = "\"'`\u2018-\u201f\u00ab\u00bb"
+_LEFTOVERS: Final = {
+    "quotes around it": re.compile(rf"\A[{_QUOTES}]|[{_QUOTES}]\Z"),
+    "a blank or a line end around it": re.compile(r"\A\s|\s\Z"),
+    "an invisible character": re.compile(r"[\x00-\x1f\x7f\u200b-\u200f\ufeff]"),
+    "a comment behind it": re.compile(r"\s#"),
+    "a ~ or $ that was not expanded": re.compile(r"\A~|\$[({A-Za-z_]"),
+}
+"""What a shell would have removed, but `docker run --env-file` or a template leaves in a value."""
 
 
 class Setting(NamedTuple):
@@ -37,7 +50,16 @@ VARIABLES: Final = {
 
 def given(environment: Mapping[str, str]) -> list[str]:
     """The variables that give a setting. An empty one gives none, as templates leave many empty."""
-    return [variable for variable in VARIABLES if environment.get(variable)]
+    return [
+        variable
+        for variable in VARIABLES
+        if (text := environment.get(variable)) and not _is_service_link(variable, text)
+    ]
+
+
+def _is_service_link(variable: str, text: str) -> bool:
+    """Kubernetes sets `DYNAMO_REDIS_PORT=tcp://...` in all pods beside a service `dynamo-redis`."""
+    return variable.endswith("_PORT") and text.startswith(("tcp://", "udp://", "sctp://"))
 
 
 def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
@@ -67,11 +89,42 @@ def value_of(variable: str, text: str) -> object:
     return value
 
 
-def warnings(environment: Mapping[str, str]) -> Iterator[str]:
-    """Sentences about variables with the prefix that mean nothing.
+def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
+    """Check `directory`, which may be from a variable, before a node begins an empty store there.
 
-    They are no errors, because other programs set such names too: Kubernetes does for a service.
+    Raises:
+        ConfigError: the variable was probably meant to name another, and this one is not in use.
     """
+    variable = f"{_PREFIX}DATA_DIR"
+    if doubt := _doubt(variable, environment.get(variable, "")):
+        with suppress(OSError):
+            if any(directory.iterdir()):
+                return
+        raise ConfigError(f"{doubt}; the node would start on an empty directory, so remove that")
+
+
+def _doubt(variable: str, text: str) -> str:
+    """What is odd about the text of a variable, or about an item of its list; or ""."""
+    value = value_of(variable, text)
+    items = (value or [text]) if isinstance(value, list) else [value]
+    for leftover, pattern in _LEFTOVERS.items():
+        if any(isinstance(item, str) and pattern.search(item) for item in items):
+            return f"the variable {variable} is {text!r:.200}, with {leftover}"
+    return ""
+
+
+def warnings(environment: Mapping[str, str]) -> Iterator[str]:
+    """Sentences about variables with the prefix that mean nothing, or not what was intended.
+
+    They are no errors, because other programs set such names too, and a cluster may be running with
+    a zone that has quotes in its name.
+    """
+    for name in VARIABLES:
+        text = environment.get(name, "")
+        if _is_service_link(name, text):
+            yield f"the variable {name} is ignored: it is the address of a Kubernetes service"
+        elif doubt := _doubt(name, text):
+            yield f"{doubt}; it is used as it is"
     for name in sorted(environment.keys() - VARIABLES.keys() - _OF_CLIENTS):
         if name.startswith(_PREFIX):
             [nearest] = difflib.get_close_matches(name, VARIABLES, n=1, cutoff=0.0)

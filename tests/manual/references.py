@@ -29,7 +29,9 @@ the setting in capitals after `DYNAMO_`, or for `[cluster]` after `DYNAMO_CLUSTE
 | list, with commas | `DYNAMO_SEEDS=n1@10.0.0.1:9098,n2@10.0.0.2:9098` |
 | table, as in TOML | `DYNAMO_CLUSTER_BUCKET_DEFAULTS={ n_val = 1 }` |
 
-An empty variable is ignored. The log names the variables that are used, and warns of unknown ones.
+An empty variable is ignored, and so is a port `tcp://...`, which Kubernetes sets for a service. The
+log names the variables that are used, and warns of unknown ones. Quotes and blanks around a text
+count as part of it, with a warning; a new data directory with such a name is refused.
 Commands with `--config` read them too. The nodes of `dynamo up` do not."""
 
 

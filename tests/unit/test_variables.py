@@ -1,5 +1,6 @@
 """Settings from the environment."""
 
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -43,7 +44,7 @@ def test_variables_give_what_a_file_with_their_values_gives(tmp_path):
 @pytest.mark.parametrize(
     ("variable", "text"),
     [
-        ("DYNAMO_HTTP_PORT", "tcp://10.0.0.1:8098"),
+        ("DYNAMO_HTTP_PORT", "10.0.0.1:8098"),
         ("DYNAMO_HTTP_PORT", "1\nrpc_port = 2"),
         ("DYNAMO_SEEDS", "n1"),
         ("DYNAMO_CLUSTER_PARTITIONS", "100"),
@@ -69,3 +70,53 @@ def test_only_unknown_variables_get_a_warning():
     names = ["DYNAMO_SEED", "DYNAMO_ZONE", "DYNAMO_NODES", "HOME", *of_clients]
     [warning] = variables.warnings(dict.fromkeys(names, "x"))
     assert "DYNAMO_SEEDS" in warning
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        '"{}"',
+        "'{}'",
+        "\u201c{}\u201d",
+        "{} ",
+        " {}",
+        "{}\r",
+        "\ufeff{}",
+        "{} # ssd",
+        "~/{}",
+        "$A/{}",
+    ],
+)
+def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path, form):
+    file = shutil.copy(SAMPLE, tmp_path / "node.toml")
+    environment = {"DYNAMO_DATA_DIR": form.format("data")}
+    literal = tmp_path / form.format("data")
+    with pytest.raises(ConfigError, match="DYNAMO_DATA_DIR"):
+        load(file, environment)
+    (literal / "engine").mkdir(parents=True)
+    assert load(file, environment).node.data_dir == literal
+    assert len([*variables.warnings(environment)]) == 1
+
+
+@pytest.mark.parametrize(
+    ("variable", "text", "warnings"),
+    [
+        ("DYNAMO_ZONE", '"a"', 1),
+        ("DYNAMO_ADVERTISE_HOST", "$(POD_IP)", 1),
+        ("DYNAMO_HTTP_NAMES", '"a,b"', 1),
+        ("DYNAMO_SEEDS", " ", 1),
+        ("DYNAMO_SEEDS", "a@h:1,\n b@h:2\n", 0),
+        ("DYNAMO_SEEDS", "[]", 0),
+        ("DYNAMO_HTTP_PORT", "80 ", 0),
+        ("DYNAMO_DATA_DIR", "/mnt/Tom's disk", 0),
+    ],
+)
+def test_other_leftovers_get_a_warning_if_they_change_the_value(variable, text, warnings):
+    load(SAMPLE, {variable: text})
+    assert len([*variables.warnings({variable: text})]) == warnings
+
+
+def test_the_address_of_a_kubernetes_service_is_no_port():
+    links = {f"DYNAMO_{name}_PORT": "tcp://10.0.0.1:6379" for name in ("REDIS", "HTTP", "RPC")}
+    assert load(SAMPLE, links) == load(SAMPLE)
+    assert len([*variables.warnings(links)]) == 3
