@@ -13,7 +13,14 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from dynamo.bench.options import FiniteRange, asks_nodes, credentials, quorum_text
+from dynamo.bench.options import (
+    STANDARD_OUTPUT,
+    FiniteRange,
+    OutputPath,
+    asks_nodes,
+    credentials,
+    quorum_text,
+)
 from dynamo.bench.plan import Node, Plan
 from dynamo.bench.report import to_json, to_table
 from dynamo.bench.run import Environment, run
@@ -163,7 +170,7 @@ def _quorum_options(command: _F) -> _F:
 @click.option(
     "--json",
     "json_path",
-    type=click.Path(allow_dash=True, path_type=Path),
+    type=OutputPath(),
     metavar="FILE",
     help="Write the parameters and the result to this file, or to standard output (-).",
 )
@@ -232,7 +239,7 @@ def bench(
             raise click.ClickException(str(error)) from error
         if file is not None:
             file.write(to_json(plan, summary) + "\n")
-    plain_console(stderr=json_path == Path("-")).print(to_table(summary))
+    plain_console(stderr=json_path == STANDARD_OUTPUT).print(to_table(summary))
     if not summary.ok:
         raise click.ClickException("no request succeeded")
 

@@ -21,6 +21,8 @@ NODES_VARIABLE = "DYNAMO_NODES"
 
 URL_DEFAULT = "http://127.0.0.1:8098"
 
+STANDARD_OUTPUT = Path("-")
+
 # Keys of `Context.meta`.
 _CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
 
@@ -37,6 +39,25 @@ class FiniteRange(click.FloatRange):
         if not math.isfinite(number):
             self.fail(f"{value!r} is not a finite number.", param, ctx)
         return number
+
+
+class OutputPath(click.Path):
+    """A file to write. Standard output by any name, such as /dev/stdout, is `STANDARD_OUTPUT`."""
+
+    def __init__(self) -> None:
+        super().__init__(dir_okay=False, allow_dash=True, readable=False)
+
+    def convert(
+        self,
+        value: str | os.PathLike[str],
+        param: click.Parameter | None,
+        ctx: click.Context | None,
+    ) -> Path:
+        path = Path(os.fsdecode(super().convert(value, param, ctx)))
+        try:
+            return STANDARD_OUTPUT if os.path.samestat(path.stat(), os.fstat(1)) else path
+        except OSError:
+            return path
 
 
 def quorum_text(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:

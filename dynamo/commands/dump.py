@@ -5,9 +5,7 @@ where the next begins, so the partial file is all that is needed to resume.
 """
 
 import asyncio
-import fcntl
 import os
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -16,20 +14,21 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.bench.options import asks_nodes
+from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 from dynamo.commands.dump_requests import (
     DumpClient,
     Progress,
     dump_options,
     retried,
     selection_of,
+    without_older_nodes,
 )
 from dynamo.commands.key_options import examples
+from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
 from dynamo.core.dumps.contents import Beginning, Cursor, Header, Page, PageWanted, Selection
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.storage.disk.files import flush, sync_directory
 
 
 @dataclass(slots=True)
@@ -41,6 +40,7 @@ class _Written:
     cursor: Cursor = field(default_factory=Cursor)
     keys: int = 0
     may_lack: bool = False
+    has_stale_end: bool = False  # what an earlier run left behind the position of the file
 
     def count(self, page: Page) -> None:
         self.cursor = page.cursor
@@ -64,7 +64,7 @@ class _Written:
     help="If too many nodes are down to be sure of every acknowledged write, dump what the others"
     " have instead of failing.",
 )
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True, readable=False))
+@click.argument("file", type=OutputPath())
 def dump(
     urls: list[str],
     bucket_type: str | None,
@@ -73,7 +73,7 @@ def dump(
     retry_s: float,
     resume: bool,
     best_effort: bool,
-    file: str,
+    file: Path,
 ) -> None:
     """Back up a running cluster to one file.
 
@@ -83,51 +83,47 @@ def dump(
     selection = selection_of(bucket_type, bucket, prefix)
 
     def write(out: BinaryIO, written: _Written) -> None:
-        asyncio.run(_dump(DumpClient(urls), selection, out, written, retry_s, best_effort))
+        asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort))
 
-    if file != "-":
-        written, size_bytes = _to_file(Path(file), write, resume=resume)
+    if not is_stream(file):
+        written, size_bytes = _to_file(file, write, resume=resume)
         to = f" to {file}, {size_bytes / 1e6:.1f} MB"
-    elif resume or sys.stdout.isatty():
-        raise click.UsageError("`-` needs a pipe, and cannot be resumed: name a file")
+    elif resume:
+        raise click.UsageError("a dump into a pipe cannot be resumed: name a file")
     else:
-        write(sys.stdout.buffer, written := _Written())
+        with stream(file) as out:
+            if out.isatty():
+                raise click.UsageError("a dump is not for a terminal: use a pipe, or name a file")
+            write(out, written := _Written())
         to = ""
     if written.may_lack:
         Progress.say("warning: too few nodes answered, so acknowledged writes may be missing")
-    Progress.say(f"dumped {many(written.keys, 'key')}{to}", err=file == "-")
+    if not written.keys and selection.encoded():
+        Progress.say("warning: no key has this --type, --bucket and --prefix; check the names")
+    Progress.say(f"dumped {many(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT)
 
 
 def _to_file(
     path: Path, write: Callable[[BinaryIO, _Written], None], *, resume: bool
 ) -> tuple[_Written, int]:
     """Write the partial file, and name it. Returns what it holds, and its size."""
-    partial = Path(f"{path}.partial")
+    partial = partial_of(path)
     if os.path.lexists(path):
         raise click.ClickException(f"{path} exists already: remove it, or choose another name")
     if resume and not partial.exists():
         raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
-    try:
-        with open(os.open(partial, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+b") as out:
-            fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            partial.stat()  # a dump that held the lock until now has renamed it
-            written = _resumed(out) if resume else _Written()
-            try:
-                write(out, written)
-            except DynamoError as error:
-                if written.header is None and not os.fstat(out.fileno()).st_size:
-                    partial.unlink()
-                elif written.header is not None and not isinstance(error, BadRequest):
-                    error.add_note(f"To continue {partial}, run the command again with --resume.")
-                raise
-            flush(out.fileno())
-            partial.rename(path)
-            sync_directory(path.parent)
-            return written, out.tell()
-    except BlockingIOError as error:
-        raise click.ClickException(f"another dump is writing {partial}") from error
-    except OSError as error:
-        raise click.ClickException(f"cannot write {partial}: {error.strerror}") from error
+    with whole_file(path) as out:
+        written = _resumed(out) if resume else _Written()
+        written.has_stale_end = True
+        try:
+            write(out, written)
+        except DynamoError as error:
+            if written.header is None and not os.fstat(out.fileno()).st_size:
+                partial.unlink()
+            elif written.header is not None and not isinstance(error, BadRequest):
+                error.add_note(f"To continue {partial}, run the command again with --resume.")
+            raise
+        return written, out.tell()
 
 
 def _resumed(out: BinaryIO) -> _Written:
@@ -146,7 +142,7 @@ def _resumed(out: BinaryIO) -> _Written:
 
 
 async def _dump(
-    client: DumpClient,
+    urls: list[str],
     selection: Selection,
     out: BinaryIO,
     written: _Written,
@@ -168,7 +164,7 @@ async def _dump(
         )
         return await client.post("/admin/dump/pages", wanted, Page)
 
-    async with client:
+    async with DumpClient(await without_older_nodes(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, Beginning)
         header, behind = written.header or begun.header, begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):
@@ -176,7 +172,7 @@ async def _dump(
                 "the partial dump is of another cluster, or was begun with another --type, --bucket"
                 " or --prefix: give the same, or leave out --resume"
             )
-        if out is not sys.stdout.buffer:
+        if written.has_stale_end:
             out.truncate()
         if written.header is None:
             written.header = header

@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 import click
 
 from dynamo.bench.options import FiniteRange, credentials
-from dynamo.client.answers import expect, require_route
+from dynamo.client.answers import Answer, expect, require_route
 from dynamo.client.client import Client
-from dynamo.client.errors import BadAnswer, RateLimited
+from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import Request
 from dynamo.core.dumps.contents import Selection, decode, encode
@@ -27,6 +27,7 @@ PAUSES_S: Final = (0.05, 0.2, 1.0, 2.0)
 """Before each repetition. The first two are not reported: a move causes them all the time."""
 
 _QUIET_PAUSES: Final = 2
+_PROBE_S: Final = 2.0
 
 retry_option = click.option(
     "--retry",
@@ -70,20 +71,41 @@ def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None
 
 
 class DumpClient(Client):
-    """Makes the requests of `api/dumps.py`."""
+    """Makes requests that only commands make, such as those of `api/dumps.py`."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **credentials())
 
+    async def ask(self, request: Request, feature: str, timeout_s: float | None = None) -> Answer:
+        """The answer of the first node that gives one. Raises `Unsupported` if it is too old."""
+        return require_route(await self._shared.exchange(request, timeout_s), feature)
+
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """The answer of the first node that gives one."""
         request = Request(method="POST", path=path, body=encode(asked), is_idempotent=True)
-        answer = require_route(await self._shared.exchange(request), "dump and restore")
+        answer = await self.ask(request, "dump and restore")
         expect(answer, 200, read=False)
         try:
             return decode(answer.body, shape)
         except BadRequest as error:
             raise BadAnswer(str(error)) from error
+
+
+async def without_older_nodes(urls: list[str], path: str) -> list[str]:
+    """The nodes but those that do not know a path, as during an upgrade; all if none knows it."""
+
+    async def is_older(url: str) -> bool:
+        try:
+            async with DumpClient([url]) as client:
+                await client.ask(Request(method="GET", path=path), path, _PROBE_S)
+        except DynamoError as error:
+            return isinstance(error, Unsupported)
+        return False
+
+    if len(urls) == 1:
+        return urls
+    older = await asyncio.gather(*map(is_older, urls))
+    return [url for url, is_old in zip(urls, older, strict=True) if not is_old] or urls
 
 
 async def retried(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:

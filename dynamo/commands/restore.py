@@ -18,9 +18,11 @@ from dynamo.commands.dump_requests import (
     dump_options,
     retried,
     selection_of,
+    without_older_nodes,
 )
 from dynamo.commands.key_options import examples
 from dynamo.commands.printing import printable
+from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import PageGiven, Preparation, Prepared, Selection
 from dynamo.core.dumps.frames import FrameReader
@@ -80,7 +82,7 @@ def restore(
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _reading(file, "Nothing was restored."):
-            said = _checked(FrameReader(file.read), selection)
+            said = _checked(_reader(file), selection)
         Progress.say(said, err=not check)
         if check:
             return
@@ -88,9 +90,9 @@ def restore(
     outcomes: Counter[Outcome] = Counter()
     try:
         with _reading(file, ""):
-            reader, client = FrameReader(file.read), DumpClient(urls)
+            reader = _reader(file)
             may_lack = asyncio.run(
-                _restore(client, reader, selection, outcomes, retry_s, undelete, keep_properties)
+                _restore(urls, reader, selection, outcomes, retry_s, undelete, keep_properties)
             )
     except (DynamoError, click.ClickException):
         if outcomes:
@@ -115,6 +117,20 @@ def _reading(file: BinaryIO, consequence: str) -> Iterator[None]:
         raise click.ClickException(f"cannot use {name}: {why}. {consequence}".rstrip()) from error
 
 
+def _reader(file: BinaryIO) -> FrameReader:
+    """Raises `CodecError` if the file is no dump."""
+    start = b""
+
+    def read(size: int) -> bytes:
+        nonlocal start
+        data = file.read(size)
+        if not start and (start := data).startswith(COMPRESSED):
+            raise CodecError("it is compressed: unpack it, as in `zcat FILE | dynamo restore -`")
+        return data
+
+    return FrameReader(read)
+
+
 def _checked(reader: FrameReader, selection: Selection) -> str:
     """Read a whole dump, and describe it.
 
@@ -133,6 +149,8 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
         progress.at(page.cursor.partition, keys)
     if prefix and not keys:
         raise CodecError(_NONE_SELECTED)
+    if not keys:
+        Progress.say("warning: the dump has no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
         f"the dump is whole: {many(keys, 'key')} of the cluster {printable(header.origin.name)},"
@@ -141,7 +159,7 @@ def _checked(reader: FrameReader, selection: Selection) -> str:
 
 
 async def _restore(
-    client: DumpClient,
+    urls: list[str],
     reader: FrameReader,
     selection: Selection,
     outcomes: Counter[Outcome],
@@ -162,7 +180,7 @@ async def _restore(
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
-    async with client:
+    async with DumpClient(await without_older_nodes(urls, "/admin/restore")) as client:
         _report(await client.post("/admin/restore", Preparation(header, keep_properties), Prepared))
         progress = Progress("restoring", header.partitions)
         for page in reader.pages():

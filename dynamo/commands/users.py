@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from dynamo.bench.options import asks_nodes, credentials
+from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncClient, SyncUsers
 from dynamo.commands.key_options import as_json, examples
@@ -28,7 +28,7 @@ _choose = click.option(
 )
 _save = click.option(
     "--save",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=OutputPath(),
     metavar="FILE",
     help="Write a new login file instead of printing the password.",
 )
@@ -61,7 +61,7 @@ def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str
     with _users(urls) as users:
         changed = users.add(name, password=chosen, permissions=Permission if admin else ())
     _hand_over(name, changed, chosen, save)
-    _finish(f"{name} is added", changed)
+    _finish(f"{name} is added", changed, save)
 
 
 @user.command(
@@ -90,7 +90,7 @@ def password(
             return
         changed = users.set_password(name, chosen, keep_old=keep_old)
     _hand_over(name, changed, chosen, save)
-    _finish(f"{name} has a new password{'; the old one still works' * keep_old}", changed)
+    _finish(f"{name} has a new password{'; the old one still works' * keep_old}", changed, save)
 
 
 @user.command(epilog=examples("dynamo user limit shop 2000"))
@@ -198,7 +198,7 @@ def _users(urls: Sequence[str]) -> Iterator[SyncUsers]:
 
 def _prepare_password(choose: bool, save: Path | None) -> str | None:
     """Check what could fail after the change. Returns the chosen password, if there is one."""
-    if save is not None:
+    if save is not None and save != STANDARD_OUTPUT:
         try:
             save.touch(0o600, exist_ok=False)
             save.unlink()
@@ -221,7 +221,9 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
 
 def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path | None) -> None:
     """Save the password, or print it if it was generated."""
-    if save is not None:
+    if save == STANDARD_OUTPUT:
+        click.echo(f"{name}:{chosen or changed.password}")
+    elif save is not None:
         try:
             write_login(save, name, chosen or changed.password or "")
         except OSError as error:
@@ -235,8 +237,9 @@ def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path |
         click.echo(changed.password)
 
 
-def _finish(done: str, changed: UserChanged) -> None:
-    click.echo(done, err=changed.password is not None)  # `$(...)` gets only the password
+def _finish(done: str, changed: UserChanged, save: Path | None = None) -> None:
+    # `$(...)` gets only the password or the login.
+    click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
     if changed.unaware:
         click.echo(
             f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"

@@ -11,7 +11,7 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import asks_nodes, credentials
+from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 from dynamo.client.errors import Denied
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
@@ -19,8 +19,9 @@ from dynamo.commands import key_options as options
 from dynamo.commands.ask import write_options
 from dynamo.commands.dump_requests import Progress, retry_option
 from dynamo.commands.key_options import examples
+from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.exporting import list_into, read_listed
-from dynamo.commands.transfer.files import errors_of, opened, read_entries, whole_file
+from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
 from dynamo.commands.transfer.importing import Done, Importer
 from dynamo.commands.transfer.json_lines import line_of
 from dynamo.commands.transfer.lines import BadLine
@@ -191,11 +192,7 @@ def _check_for(bucket: SyncBucketClient) -> Callable[[Iterable[Entry]], Iterator
 )
 @retry_option
 @_bucket
-@click.argument(
-    "path",
-    metavar="FILE",
-    type=click.Path(dir_okay=False, allow_dash=True, readable=False, path_type=Path),
-)
+@click.argument("path", metavar="FILE", type=OutputPath())
 def export(
     urls: list[str],
     bucket_type: str,
@@ -217,14 +214,13 @@ def export(
     if (form or _FORMATS.get(suffix)) == "csv":
         between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
         # Without the mark Excel does not read UTF-8; the programs of a pipe do not expect it.
-        head = (b"" if str(path) == "-" else codecs.BOM_UTF8) + header_row(between)
+        head = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
         render = partial(row_of, separator=between)
     elif separator is not None:
         raise click.UsageError("--separator needs a .csv file, or --format csv")
     keys = conflicts = 0
     with (
-        errors_of(path),
-        whole_file(path) as file,
+        created(path) as file,
         tempfile.TemporaryFile() as spool,
         _client(urls) as client,
     ):
@@ -236,7 +232,7 @@ def export(
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
             progress.at(keys, keys)
-    Progress.say(f"exported {many(keys, 'key')}", err=str(path) == "-")
+    Progress.say(f"exported {many(keys, 'key')}", err=path == STANDARD_OUTPUT)
     if conflicts:
         Progress.say(
             f"{many(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"

@@ -5,13 +5,13 @@ import io
 import itertools
 import os
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, cast
 
 import click
 
+from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import lines_of
 from dynamo.commands.transfer.records import Entry, Layout, entries_of
@@ -41,25 +41,20 @@ def read_entries(
 
 
 @contextlib.contextmanager
-def whole_file(path: Path) -> Iterator[IO[bytes]]:
-    """A file that takes the place of `path` at the end; `-`, pipes and devices as they are."""
-    if str(path) == "-":
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
-    elif path.exists() and not path.is_file():
-        with path.open("wb") as file:
-            yield file
-    else:
-        path = path.resolve()
-        descriptor, partial_name = tempfile.mkstemp(".partial", f"{path.name}.", path.parent)
+def created(path: Path) -> Iterator[IO[bytes]]:
+    """A stream, or a file that takes the place of `path` unless there is an error."""
+    if is_stream(path):
+        with stream(path) as out:
+            yield out
+        return
+    path = Path(os.path.realpath(path))  # a link stays one
+    with whole_file(path) as out:
+        out.truncate()
         try:
-            with os.fdopen(descriptor, "wb") as file:
-                yield file
-                file.flush()
-                os.fsync(descriptor)
-            Path(partial_name).replace(path)
-        finally:
-            Path(partial_name).unlink(missing_ok=True)
+            yield out
+        except BaseException:
+            partial_of(path).unlink()
+            raise
 
 
 def opened(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:

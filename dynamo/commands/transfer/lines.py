@@ -21,11 +21,13 @@ _MARKS: Final = {  # those of UTF-32 first: one begins like that of UTF-16
     codecs.BOM_UTF8: "utf-8",
 }
 
+_GZIP: Final = b"\x1f\x8b"
+COMPRESSED: Final = (_GZIP, b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY&")
+"""How files of gzip, zstd, xz and bzip2 begin."""
+
 _NO_TEXT: Final = {
     (b"PK\x03\x04", b"\xd0\xcf\x11\xe0"): "this is a workbook or an archive: save the table as CSV",
-    (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ"): (
-        "this is compressed: unpack it, as in `zcat FILE | dynamo import BUCKET -`"
-    ),
+    COMPRESSED: "this is compressed: unpack it, as in `xzcat FILE | dynamo import BUCKET -`",
 }
 
 _UNDECODABLE: Final = "\udfff"

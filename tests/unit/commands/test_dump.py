@@ -3,7 +3,9 @@
 # ruff: noqa: ASYNC240  the files are tiny
 
 import asyncio
+import gzip
 import io
+import os
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -87,6 +89,54 @@ async def test_a_dump_overwrites_no_file():
     async with served() as source:
         assert (await source.run("dump", str(DUMP))).exit_code == 1
     assert DUMP.read_text() == "mine"
+
+
+@pytest.mark.parametrize("name", ["/dev/stdout", "/dev/fd/1"])
+@pytest.mark.parametrize("words", [("dump",), ("export", "b"), ("export", "b", "--format", "csv")])
+async def test_standard_output_is_the_same_by_any_name(words, name):
+    async with served({"k"}) as source:
+        by_name, by_dash = await source.run(*words, name), await source.run(*words, "-")
+    assert (by_name.exit_code, by_name.stderr) == (0, by_dash.stderr)
+    assert by_name.stdout_bytes[:14] == by_dash.stdout_bytes[:14] != b""
+
+
+async def test_a_pipe_or_a_file_that_the_shell_opened_is_appended_to():
+    os.mkfifo("fifo")
+    Path("log").write_text("earlier\n")
+    fifo, log = os.open("fifo", os.O_RDONLY | os.O_NONBLOCK), os.open("log", os.O_WRONLY)
+    with os.fdopen(fifo, "rb") as piped, os.fdopen(log, "wb"):
+        async with served({"k"}) as source:
+            await source.run("dump", "fifo")
+            await source.run("export", "b", f"/dev/fd/{log}")
+            assert (await source.run("restore", "--check", "-", input=piped.read())).exit_code == 0
+    assert Path("log").read_text().startswith('earlier\n{"key":"k"')
+
+
+async def test_an_export_reuses_what_a_killed_one_left():
+    Path("out.jsonl.partial").write_text("half\n" * 100)
+    async with served({"k"}) as source:
+        await source.run("export", "b", "out.jsonl")
+    assert [path.read_text().count("\n") for path in Path().iterdir()] == [1]
+
+
+async def test_a_dump_without_keys_and_a_compressed_one_are_named():
+    async with served({"k"}) as source:
+        assert "warning" in (await source.run("dump", "--bucket", "typo", str(DUMP))).stderr
+        assert "warning" in (await source.run("restore", "--check", str(DUMP))).stderr
+        packed = gzip.compress(DUMP.read_bytes())
+        assert "compressed" in (await source.run("restore", "-", input=packed)).stderr
+
+
+async def test_a_node_of_a_release_without_dumps_is_passed_over():
+    async def older(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 404 No\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n")
+        writer.close()
+
+    async with served(NAMES) as new, await asyncio.start_server(older, "127.0.0.1", 0) as old:
+        nodes = "--node", f"127.0.0.1:{old.sockets[0].getsockname()[1]}", "--node", new.url
+        assert (await new.run("dump", *nodes, str(DUMP))).exit_code == 0
+        assert (await new.run("restore", *nodes, str(DUMP))).exit_code == 0
 
 
 async def test_nothing_of_a_torn_dump_is_restored():

@@ -1,0 +1,66 @@
+"""Where `dynamo dump` and `dynamo export` write: a stream, or a file that appears when it is whole.
+
+Such a file is first FILE.partial. The next run reuses that, so a killed one leaves no litter.
+"""
+
+import contextlib
+import fcntl
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from dynamo.bench.options import STANDARD_OUTPUT
+from dynamo.storage.disk.files import flush, sync_directory
+
+
+def is_stream(path: Path) -> bool:
+    """Whether it is standard output, a pipe, a device, or a file that the shell has opened."""
+    if path in (STANDARD_OUTPUT, Path("/dev/stderr")):
+        return True
+    is_descriptor = os.path.realpath(path.parent) == os.path.realpath("/dev/fd")
+    return is_descriptor or (os.path.exists(path) and not os.path.isfile(path))
+
+
+@contextlib.contextmanager
+def stream(path: Path) -> Iterator[BinaryIO]:
+    """A stream to append to. Errors of standard output are left to `cli.py`."""
+    if path == STANDARD_OUTPUT:
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+    else:
+        with _errors_of(path), path.open("ab") as out:
+            yield out
+
+
+def partial_of(path: Path) -> Path:
+    """The name of a file while it is written."""
+    return Path(f"{path}.partial")
+
+
+@contextlib.contextmanager
+def whole_file(path: Path) -> Iterator[BinaryIO]:
+    """The partial file as an earlier run left it. Without an error it then replaces `path`."""
+    partial, flags = partial_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+    with _errors_of(partial), open(os.open(partial, flags, 0o600), "r+b") as out:
+        try:
+            fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise click.ClickException(f"another command is writing {partial}") from None
+        partial.stat()  # a command that held the lock until now has renamed it
+        yield out
+        out.flush()
+        flush(out.fileno())
+        partial.replace(path)
+        sync_directory(path.parent)
+
+
+@contextlib.contextmanager
+def _errors_of(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise click.ClickException(f"cannot write {path}: {error.strerror}") from error
