@@ -10,6 +10,7 @@ from dynamo.api.admission import Admission
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.objects import Objects
+from dynamo.api.pace import Pace
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind, Text
 from dynamo.core.datatypes.operations import Look, Operation, Result, Update
@@ -22,6 +23,7 @@ AT_ONCE_MAX: Final = 64
 LOOK: Final = Look()
 
 _MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
+_JOB_STEPS: Final = 64
 
 Job: TypeAlias = tuple[Key, Sequence[Operation]]
 """One update of a key, or one read if all its operations are `LOOK`."""
@@ -69,20 +71,31 @@ class Batches:
         for place, (key, _) in enumerate(jobs):
             places.setdefault(key, []).append(place)
         done: list[Done] = [()] * len(jobs)
+        pace = Pace()  # a replica on this node answers without a pause
+
+        def finish(served: list[int], result: Done) -> None:
+            """Reads of one key that follow each other share what the first has found."""
+            pace.steps += _steps(result)
+            done[served[0]] = result
+            for place in served[1:]:
+                looks = len(jobs[place][1])
+                done[place] = result if isinstance(result, DynamoError) else [result[0]] * looks
+
         reads = [key for key, lane in places.items() if all(is_read(jobs[at][1]) for at in lane)]
         for start in range(0, len(reads) - 1, AT_ONCE_MAX):
+            await pace.pause()
             page = await self._read_page(reads[start : start + AT_ONCE_MAX], deadline_s)
             for key, content in page.items():
-                for place in places.pop(key):
-                    done[place] = _seen(content, len(jobs[place][1]), memory)
+                lane = places.pop(key)
+                finish(lane, _seen(content, len(jobs[lane[0]][1]), memory))
         lanes = iter(places.values())  # each worker takes the next one
 
         async def work(*, is_first: bool) -> None:
             for lane in lanes if is_first or not admission.is_closed else ():
-                for place in lane:
-                    done[place] = await self._run(
-                        *jobs[place], deadline_s - self._clock_s(), memory
-                    )
+                for served in _served_together(lane, jobs):
+                    await pace.pause()
+                    left_s = deadline_s - self._clock_s()
+                    finish(served, await self._run(*jobs[served[0]], left_s, memory))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(min(len(places), AT_ONCE_MAX) - 1):
@@ -129,6 +142,26 @@ class Batches:
             except DynamoError as error:
                 raise OutcomeUnknown(f"the update was stored, but {error}") from error
         return results
+
+
+def _served_together(lane: list[int], jobs: Sequence[Job]) -> list[list[int]]:
+    """The places of one key's jobs: each update alone, and the reads between them together."""
+    groups: list[list[int]] = []
+    was_read = False
+    for place in lane:
+        reads = is_read(jobs[place][1])
+        if not (reads and was_read):
+            groups.append([])
+        groups[-1].append(place)
+        was_read = reads
+    return groups
+
+
+def _steps(done: Done) -> int:
+    seen = None if isinstance(done, DynamoError) else done[0]
+    if isinstance(seen, Seen) and seen.found is not None:
+        return _JOB_STEPS + len(seen.found.root.children)
+    return _JOB_STEPS
 
 
 def _seen(content: Content | None, looks: int, memory: AnswerMemory | None) -> Done:

@@ -15,7 +15,7 @@ DECODED_BYTES_PER_STEP: Final = 32
 
 
 class Pace:
-    """The work for one client.
+    """The work for one client or request, which several tasks may share.
 
     Attributes:
         steps: all so far. Whoever works adds to it.
@@ -23,14 +23,21 @@ class Pace:
 
     def __init__(self) -> None:
         self.steps = 0
-        self._paused_at = 0
+        self._due_at = TURN_STEPS
+        self._is_pausing = False
 
     @property
     def is_due(self) -> bool:
         """Whether it is time for a `pause`."""
-        return self.steps - self._paused_at >= TURN_STEPS
+        return self.steps >= self._due_at
 
     async def pause(self) -> None:
-        """Go on in the next turn of the loop."""
-        self._paused_at = self.steps
-        await asyncio.sleep(0)
+        """Go on in a turn of the loop whose steps are not used up."""
+        while self.is_due:
+            if not self._is_pausing:
+                self._is_pausing = True
+                asyncio.get_running_loop().call_soon(self._begin_turn)
+            await asyncio.sleep(0)
+
+    def _begin_turn(self) -> None:
+        self._due_at, self._is_pausing = self.steps + TURN_STEPS, False

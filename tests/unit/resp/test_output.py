@@ -35,3 +35,11 @@ async def test_only_a_costly_pattern_is_refused_for_a_large_member():
         for cheap in ("a?" * 500 + "*b", "*" + "a?" * 500 + "b", "*" + "a" * 1000 + "b*"):
             assert await at.talk.ask("SSCAN", "k", 0, "MATCH", cheap) == [b"0", []]
         assert (await at.talk.ask("SSCAN", "k", 0, "MATCH", "*" + "a?" * 500 + "b*")).code == "ERR"
+
+
+async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_them():
+    looks = [("SISMEMBER", "k", "new")] * 30
+    async with door(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
+        await at.talk.ask("SADD", "k", *range(1000))
+        replies = await at.talk.pipeline(*looks, ("SADD", "k", "new"), *looks)
+        assert replies == [0] * 30 + [1] * 31
