@@ -85,6 +85,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: Process | None = None) -> b
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_enough(settings.node)
+    reserve.require_space(settings.node.map_bytes_max, settings.cluster.partitions)
     if process is None:
         require_all_run(settings.node, 1)
     require_free_ports(settings.node)
@@ -251,7 +252,7 @@ async def _serving(
             await resp.start()
         await _joined(node)
         _warn_of_size(node)
-        reserve.keep(directory.engine_path)
+        reserve.keep(directory.engine_path, settings.cluster.partitions)
         yield node
 
 
@@ -281,6 +282,7 @@ async def _node(
         directory.engine_path,
         durability=settings.node.durability,
         map_bytes_max=settings.node.map_bytes_max,
+        partitions=settings.cluster.partitions,
         queued_bytes_max=settings.node.queued_bytes_max,
     )
     try:

@@ -166,7 +166,7 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_nex
 async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_not(tmp_path):
     async with small_disk(tmp_path) as disk:
         engine = LmdbEngine(disk.path)
-        reserve.keep(disk.path)
+        reserve.keep(disk.path, partitions=256)
         for epoch in range(20):
             disk.fill()
             vote = Put(Table.META, b"votes", bytes([epoch]) * 100_000)

@@ -60,6 +60,7 @@ class LmdbEngine:
         *,
         durability: Durability = "fsync",
         map_bytes_max: int = MAP_BYTES_UNLIMITED,
+        partitions: int = 0,
         queued_bytes_max: int = 64 * 2**20,
         log_limits: LogLimits = _LOG_LIMITS,
     ) -> None:
@@ -71,6 +72,7 @@ class LmdbEngine:
             path: the directory; the caller has locked it.
             durability: when `on_commit` is called.
             map_bytes_max: the most that the store may hold.
+            partitions: of the cluster; data leaves space for placements of so many.
             queued_bytes_max: the most that may wait for the disk.
             log_limits: when the log is written to LMDB.
 
@@ -80,7 +82,9 @@ class LmdbEngine:
         sync = durability == "fsync"
         try:
             with ExitStack() as opened:
-                self._lmdb = LmdbStore(path, sync=sync, map_bytes_max=map_bytes_max)
+                self._lmdb = LmdbStore(
+                    path, sync=sync, map_bytes_max=map_bytes_max, partitions=partitions
+                )
                 opened.callback(self._lmdb.close)
                 self._store = LoggedStore(path, self._lmdb, log_limits, sync=sync)
                 opened.pop_all()

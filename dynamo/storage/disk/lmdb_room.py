@@ -31,7 +31,8 @@ _COPIES_BYTES: Final = 2**25
 
 _MAP_RESERVE_SHARE: Final = 16
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
-"""Data leaves 1/16 of the map free, up to this: more than of the disk, as no file backs it up."""
+"""Data leaves 1/16 of the map free, up to this, for deletions: no file backs the map up. What
+placements need comes on top."""
 
 _NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
 _TRIED_BYTES: Final = 2**16
@@ -70,15 +71,19 @@ class Room:
     """The room of one store.
 
     Attributes:
+        partitions: of the cluster, on which the reserve depends.
         file_bytes: the pages that it has.
         used_bytes: those of them that its tables take.
     """
 
-    def __init__(self, env: lmdb.Environment, data: Path, used_bytes: int) -> None:
+    def __init__(self, env: lmdb.Environment, data: Path, used_bytes: int, partitions: int) -> None:
+        self.partitions = partitions
         self.file_bytes = self.used_bytes = 0
         self._env = env
         self._page_bytes = env.stat()["psize"]
-        self._map_bytes = env.info()["map_size"]
+        size_bytes = env.info()["map_size"]
+        self._share_bytes = min(size_bytes // _MAP_RESERVE_SHARE, _MAP_RESERVE_BYTES_MAX)
+        self._end_in_map = size_bytes - self._share_bytes - reserve.placements_bytes(partitions)
         self._reserved_end = 0
         self._allocated_end = 0
         self._file = os.open(data, os.O_RDWR)
@@ -108,8 +113,16 @@ class Room:
         """How large map and disk let the file become, less the reserve."""
         disk = os.fstatvfs(self._file)
         on_disk_bytes = max(self.file_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize
-        map_reserve_bytes = min(self._map_bytes // _MAP_RESERVE_SHARE, _MAP_RESERVE_BYTES_MAX)
-        return min(self._map_bytes - map_reserve_bytes, on_disk_bytes - reserve.BYTES)
+        return min(self._end_in_map, on_disk_bytes - reserve.disk_bytes(self.partitions))
+
+    @property
+    def keys_at_once_max(self) -> int:
+        """How many keys one transaction may change, so that its copies stay out of the reserve.
+
+        Each key copies a leaf and a branch, which LMDB reuses only after three transactions.
+        Scattered over the reserve, they would leave no adjacent pages for a placement.
+        """
+        return (self.data_bytes + self._share_bytes) // (2 * 3 * self._page_bytes)
 
     def needed_bytes(self, keys: int, size_bytes: int) -> int:
         """By how much the file may grow for writes of so many keys, of this size together.

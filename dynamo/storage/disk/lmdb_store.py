@@ -79,7 +79,7 @@ class LmdbStore:
         room: how large the store is and may become.
     """
 
-    def __init__(self, path: Path, *, sync: bool, map_bytes_max: int) -> None:
+    def __init__(self, path: Path, *, sync: bool, map_bytes_max: int, partitions: int = 0) -> None:
         """Open the store in a directory, or make it.
 
         Raises:
@@ -112,7 +112,7 @@ class LmdbStore:
             if sync:  # a process that was killed may have left the mark only in the system's cache
                 self._env.sync(True)
             with self._env.begin() as reading:
-                self.room = Room(self._env, data, self._used_bytes(reading))
+                self.room = Room(self._env, data, self._used_bytes(reading), partitions)
             opened.callback(self.room.close)
             self._page_bytes: int = self._env.stat()["psize"]
             self._file = os.open(data, os.O_RDONLY)

@@ -10,10 +10,41 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-BYTES: Final = 2**20
-"""Three versions each of a placement of 4,096 partitions and of a vote on it take 600 KB."""
+from dynamo.errors import ConfigError
+
+BYTES_MIN: Final = 2**20
+"""Of the disk, however small the placements are."""
+
+_PARTITION_BYTES: Final = 32
+"""What a placement takes for a partition that moves: about 20 with three replicas."""
+
+_VERSIONS: Final = 8
+"""Of a placement and of the vote on it. LMDB keeps three of each, and each needs adjacent pages."""
 
 _FILE: Final = "reserve"
+
+
+def placements_bytes(partitions: int) -> int:
+    """The space that a store needs to decide on placements, again and again."""
+    return _VERSIONS * _PARTITION_BYTES * partitions
+
+
+def disk_bytes(partitions: int) -> int:
+    """The space of the disk that the store leaves free, and the size of the file."""
+    return max(placements_bytes(partitions), BYTES_MIN)
+
+
+def require_space(map_bytes_max: int, partitions: int) -> None:
+    """Check that a store has at least as much space for data as for placements.
+
+    Raises:
+        ConfigError: it has not.
+    """
+    if map_bytes_max < (bytes_min := 2 * placements_bytes(partitions)):
+        raise ConfigError(
+            f"[node] map_bytes_max is {map_bytes_max}, but must be at least {bytes_min}:"
+            f" half of that is kept for the placement of {partitions} partitions"
+        )
 
 
 def release(store: Path) -> None:
@@ -22,8 +53,8 @@ def release(store: Path) -> None:
         (store / _FILE).unlink()
 
 
-def keep(store: Path) -> None:
+def keep(store: Path, partitions: int) -> None:
     """Take the space, or what is left of it."""
     with suppress(OSError):
         # Random, because a file system that compresses would reserve nothing for zeros.
-        (store / _FILE).write_bytes(os.urandom(BYTES))
+        (store / _FILE).write_bytes(os.urandom(disk_bytes(partitions)))

@@ -162,6 +162,9 @@ class LoggedStore:
         log.append(body)
 
     def _write_directly(self, batches: Sequence[Batch]) -> Errors:
+        half = len(batches) // 2
+        if half and sum(map(len, batches)) > self._store.room.keys_at_once_max:
+            return [*self._write_directly(batches[:half]), *self._write_directly(batches[half:])]
         try:
             self._store.write(_changes_of(batches), use_reserve=False)
         except NoRoom as error:
@@ -181,7 +184,7 @@ class LoggedStore:
         except NoRoom as error:
             return error
         finally:
-            reserve.keep(self._path)
+            reserve.keep(self._path, self._store.room.partitions)
         return None
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:

@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import os
+import random
 import shutil
 import subprocess
 import sys
@@ -10,7 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.errors import CommitFailed, StartupError, StorageError
+from dynamo.errors import CommitFailed, ConfigError, StartupError, StorageError
+from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import Delete, Put, Table
 from tests.unit.storage.engines import NO_LOG, committed, files_of_at_most, writes_cut_short
@@ -236,6 +238,27 @@ async def test_a_full_store_takes_votes_and_placements_again_and_again(tmp_path)
         assert await committed(engine, Put(OBJECTS, b"more", bytes(5000))) is not None
     assert engine.size.room_bytes == 0
     await engine.close()
+
+
+@pytest.mark.parametrize(("map_bytes", "at_once"), [(2**21, 32), (2**23, 256)])
+async def test_a_store_that_many_writers_filled_takes_large_placements(
+    tmp_path, map_bytes, at_once
+):
+    engine = LmdbEngine(tmp_path, durability="os", map_bytes_max=map_bytes, partitions=2048)
+    key = random.Random(1).randbytes
+    refused = False
+    while not refused:
+        puts = [Put(OBJECTS, key(12), bytes(1000)) for _ in range(at_once)]
+        refused = any(await in_one_group(engine, *puts))
+    for name in (b"votes", b"placement") * 10:
+        assert await committed(engine, Put(Table.META, name, bytes(20 * 2048))) is None
+    await engine.close()
+
+
+def test_a_store_that_placements_would_fill_is_refused():
+    reserve.require_space(2**22, partitions=8192)
+    with pytest.raises(ConfigError, match="map_bytes_max"):
+        reserve.require_space(2**21, partitions=8192)
 
 
 async def test_an_emptied_store_counts_its_free_pages_as_room(tmp_path):
