@@ -49,6 +49,14 @@ class DynamoError(Exception):
     definite: bool = False
     receipt: str = ""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # Pickle would call `__init__` with `args`, but subclasses take other arguments than those.
+        return _without_init, (type(self), self.args), self.__dict__
+
+
+def _without_init(kind: type[DynamoError], args: tuple[object, ...]) -> DynamoError:
+    return kind.__new__(kind, *args)
+
 
 class ConfigError(DynamoError):
     """A setting is wrong. The text names the setting, its value and the allowed values."""

@@ -34,6 +34,10 @@ _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
 
+_UNKNOWN_TYPE_REMEDY = (  # the server has Riak's words, which are the same for both causes
+    "it is not created or not yet active: see `dynamo bucket-type list`, and use"
+    " `dynamo bucket-type activate` after `create`"
+)
 _REMEDIES = {
     401: "give a login by DYNAMO_USER and DYNAMO_PASSWORD, or by DYNAMO_LOGIN_FILE",
     403: "an administrator can allow it with `dynamo grant`",
@@ -164,6 +168,8 @@ def expect(answer: Answer, *statuses: int, read: bool) -> None:
         return
     if _is_unknown_path(answer):
         raise Refused(404, "no such bucket type is active, or the endpoint does not know the path")
+    if answer.status == 404 and answer.body.startswith(b"Unknown bucket type: "):
+        raise Refused(404, f"{_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
         raise Denied(answer.status, f"{_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
     if answer.status == 429:

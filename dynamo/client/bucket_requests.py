@@ -32,6 +32,7 @@ class Shared:
         timeout_s: the default limit of a request.
         endpoints: how many it was given.
         checked: the buckets whose resolver was held against their properties.
+        warned: the buckets in which an update has dropped an expiry.
     """
 
     connections: Connections
@@ -39,6 +40,7 @@ class Shared:
     loads: Loads
     endpoints: int = 1
     checked: set[Bucket] = field(default_factory=set)
+    warned: set[Bucket] = field(default_factory=set)
 
     async def exchange(self, request: Request, timeout_s: float | None = None) -> Answer:
         """The first answer with a status below 500."""

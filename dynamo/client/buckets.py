@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar, Unpack
 
@@ -22,8 +23,8 @@ from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import Codec, T, decoded, encoded
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import BadAnswer
-from dynamo.client.headers import VCLOCK, write_headers
-from dynamo.client.mistakes import warn_of_idle_resolver, warn_of_misspelt
+from dynamo.client.headers import TTL, VCLOCK, write_headers
+from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -47,7 +48,7 @@ _IF_ABSENT = {"if-none-match": "*"}
 
 _CHECK_S = 1.0
 _CHECKED_MAX = 1000
-"""The most buckets that a client checks for siblings; an application may have one for each user."""
+"""The most buckets remembered for a warning; an application may have one for each user."""
 
 
 class BucketClient(Generic[T]):
@@ -67,7 +68,7 @@ class BucketClient(Generic[T]):
         self._resolve = resolve
 
     async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
-        """Read `key`. A missing key is no error.
+        """Read `key`. A missing key is no error, and its result is false.
 
         With `pr=1`, the read fails if no primary answers. Otherwise see `Found.reached_primary`.
         """
@@ -196,6 +197,8 @@ class BucketClient(Generic[T]):
         self,
         key: Name,
         change: Callable[[T | None], T | Value | bytes | None],
+        *,
+        keep_ttl: bool | None = None,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
         """Read a value, change it, and write it back with the context of the read.
@@ -207,12 +210,17 @@ class BucketClient(Generic[T]):
             key: the key to update.
             change: gets the current value (None if there is none) and returns the new one, or None
                 to write nothing. Bytes get the content type of the current value.
+            keep_ttl: if True, the new value expires when the current one would have, and nothing
+                is written if that time has passed; `ttl_s` then counts only if there is no current
+                value. Otherwise the expiry is set anew, as by `put`. If that drops an expiry, the
+                client warns once for each bucket, unless this is False or `ttl_s` is given.
             **options: for the read and for the write, each.
 
         Returns:
             The written value; None if nothing was written.
         """
         check_options(options, UpdateOptions)
+        asked_at_s = time.monotonic()  # before the read, so that a slow answer extends no life
         seen = await self.get(key, **only(options, ReadOptions))
         before = seen.value
         changed = change(before)
@@ -222,7 +230,18 @@ class BucketClient(Generic[T]):
         content_type = before.content_type if isinstance(before, Value) else None
         value = encoded(changed, self._codec, content_type)
         after = decoded(value, self._codec)
-        await self.put(key, value, context=seen.context, **only(options, PutOptions))
+        put, expires_at_s = only(options, PutOptions), None
+        if keep_ttl and seen:
+            put["ttl_s"] = put["ttl_jitter"] = None
+            if seen.ttl_s is None:
+                put["ttl_s"] = 0
+            elif (expires_at_s := asked_at_s + seen.ttl_s) <= time.monotonic():
+                return None
+        answer = await self._write(key, value, seen.context, False, put, expires_at_s=expires_at_s)
+        expect(answer, 204, read=False)
+        is_dropped = seen.ttl_s is not None and TTL not in answer.headers
+        if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
+            self._warn_of_dropped_expiry()
         return after
 
     async def get_or_load(
@@ -326,6 +345,7 @@ class BucketClient(Generic[T]):
         options: PutOptions,
         *,
         returns: bool = False,
+        expires_at_s: float | None = None,
     ) -> Answer:
         place = self._requests.key(key)
         request = Request(
@@ -334,6 +354,7 @@ class BucketClient(Generic[T]):
             options=[("returnbody", returns or None)],
             headers=_ACCEPT | (_IF_ABSENT if if_none_match else {}) | write_headers(value, context),
             body=value.body,
+            expires_at_s=expires_at_s,
         )
         if context is not None:
             await self._check_resolver(options.get("timeout_s"))
@@ -351,6 +372,12 @@ class BucketClient(Generic[T]):
             checked.discard(bucket)  # the write is tried anyway
         else:
             warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
+
+    def _warn_of_dropped_expiry(self) -> None:
+        bucket, warned = self._requests.bucket, self._shared.warned
+        if bucket not in warned and len(warned) < _CHECKED_MAX:
+            warned.add(bucket)
+            warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

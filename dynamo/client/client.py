@@ -14,7 +14,7 @@ import json
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import ClassVar, Literal, Self
+from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect, json_object
@@ -110,6 +110,15 @@ class Client:
         trace: TracebackType | None,
     ) -> None:
         await self._shared.connections.leave()
+
+    if not TYPE_CHECKING:  # a type checker should still refuse a plain `with`
+
+        def __enter__(self, *_: object) -> None:
+            raise TypeError(
+                "Client needs `async with`; in a program without asyncio use SyncClient"
+            )
+
+        __exit__ = __enter__
 
     async def close(self) -> None:
         """Close the connections now, without waiting for the end of all `with` blocks."""

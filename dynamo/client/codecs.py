@@ -69,6 +69,10 @@ def _from_bytes(body: object) -> Value:
     return Value(body=body)
 
 
+def _as_stored(value: Value) -> Value:
+    return value
+
+
 def _from_text(text: object) -> Value:
     if not isinstance(text, str):
         raise TypeError(f"the bucket's codec takes text, not {type(text).__name__}")
@@ -86,11 +90,15 @@ def _from_json(data: object) -> Value:
     return Value(body=text.encode(), content_type="application/json")
 
 
-NO_CODEC: Codec[Any] = Codec(_from_bytes, lambda value: value)
+def _to_json(value: Value) -> object:
+    return json.loads(value.body)
+
+
+NO_CODEC: Codec[Any] = Codec(_from_bytes, _as_stored)
 """Writes take bytes or a `Value`, and reads give a `Value`, which is the default of `T`."""
 
 TEXT: Codec[str] = Codec(_from_text, _to_text)
 """Strings: written as UTF-8, and read in the charset of their content type."""
 
-JSON: Codec[Any] = Codec(_from_json, lambda value: json.loads(value.body))
+JSON: Codec[Any] = Codec(_from_json, _to_json)
 """Dicts, lists, strings, numbers, booleans and None."""

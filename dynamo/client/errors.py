@@ -26,6 +26,7 @@ If several endpoints failed, the most informative error is raised, and the other
 (`__notes__`).
 """
 
+import pickle
 from typing import TYPE_CHECKING, Any
 
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
@@ -72,6 +73,20 @@ class BulkError(ClientError):
         self.definite = is_read or all(
             isinstance(one, DynamoError) and one.definite for one in results
         )
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # A lambda in the result of a read must not keep the error from another process.
+        make, arguments, _ = super().__reduce__()
+        return make, arguments, self.__dict__ | {"results": list(map(_picklable, self.results))}
+
+
+def _picklable(result: Any) -> object:  # noqa: ANN401 - a `Found`, whose module imports this one
+    """The result, or its values as they are stored if its resolver or codec cannot be pickled."""
+    try:
+        pickle.dumps(result)
+    except (pickle.PicklingError, AttributeError, TypeError):
+        return result.as_stored()
+    return result
 
 
 class Undecodable(ClientError):

@@ -57,6 +57,14 @@ def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None
         )
 
 
+def warn_of_dropped_expiry(bucket: str) -> None:
+    """Warn that an update has replaced a value that expires by one that does not."""
+    warn(
+        f"update() has removed the expiry of a value in the bucket {bucket!r}, so it never expires."
+        " Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to remove it"
+    )
+
+
 def warn(text: str) -> None:
     """Issue a `UsageWarning` for the line of the application that called the client."""
     frame, level = inspect.currentframe(), 1

@@ -16,6 +16,8 @@ class Request:
         is_query: a POST that only reads.
         is_idempotent: a write that may be done twice.
         encoded_key: the key of the object that it is for; None for other requests.
+        expires_at_s: when the written value expires, by `time.monotonic`. Each attempt sends the
+            time that is left then.
     """
 
     method: str
@@ -26,6 +28,7 @@ class Request:
     is_query: bool = False
     is_idempotent: bool = False
     encoded_key: bytes | None = None
+    expires_at_s: float | None = None
 
     @property
     def is_read(self) -> bool:

@@ -11,7 +11,7 @@ Each method here is made from its asynchronous namesake, and has its signature a
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import wraps
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from dynamo.client.bucket_requests import OnReceipt
 from dynamo.client.buckets import BucketClient
@@ -176,6 +176,13 @@ class SyncClient(_Wrapper[Client]):
 
     def __exit__(self, *_: object) -> None:
         finish(self._wrapped.__aexit__(None, None, None))
+
+    if not TYPE_CHECKING:  # a type checker should still refuse `async with`
+
+        def __aenter__(self, *_: object) -> None:
+            raise TypeError("SyncClient needs a plain `with`; in a program with asyncio use Client")
+
+        __aexit__ = __aenter__
 
     def bucket(
         self,

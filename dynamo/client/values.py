@@ -8,8 +8,8 @@ import base64
 import binascii
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from typing import Generic
+from dataclasses import dataclass, field, replace
+from typing import Generic, cast
 
 from dynamo.client.codecs import NO_CODEC, Codec, T, decoded
 from dynamo.client.errors import Conflict
@@ -52,7 +52,7 @@ class Context:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found(Generic[T]):
-    """The result of a read.
+    """The result of a read. It is true if the key `exists`, whatever its value is.
 
     Attributes:
         siblings: all siblings as they are stored, tombstones included. Normally one; none if the
@@ -71,6 +71,14 @@ class Found(Generic[T]):
     resolve: Resolver[T] | None = field(default=None, compare=False, repr=False)
     codec: Codec[T] = field(default=NO_CODEC, compare=False, repr=False)
     ttls_s: tuple[float | None, ...] = field(default=(), compare=False)
+
+    def __bool__(self) -> bool:
+        return self.exists
+
+    @property
+    def exists(self) -> bool:
+        """False if the key was never written, was deleted or has expired."""
+        return any(not sibling.deleted for sibling in self.siblings)
 
     @property
     def value(self) -> T | None:
@@ -107,3 +115,7 @@ class Found(Generic[T]):
         ]
         longest_s = max(left_s, default=math.inf)
         return None if longest_s == math.inf else longest_s
+
+    def as_stored(self) -> "Found[Value]":
+        """The same result without the bucket's resolver and codec."""
+        return cast("Found[Value]", replace(self, resolve=None, codec=NO_CODEC))

@@ -8,6 +8,7 @@ context of that read, or the client reads first.
 """
 
 import json
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar, Unpack
@@ -34,7 +35,7 @@ from dynamo.client.datatypes.operations import (
     removes_any,
     set_operation,
 )
-from dynamo.client.errors import BadAnswer
+from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import read_ttl_s
 from dynamo.client.options import KeyOptions, ReadOptions, UpdateOptions, check_options, only
 from dynamo.client.paths import Name, key_path
@@ -45,10 +46,13 @@ from dynamo.errors import BadRequest, DynamoError
 
 _V = TypeVar("_V")
 
+_INVALID = re.compile(rb"Invalid operation on datatype '(?P<kind>\w+)': (?P<start>[^:\n]*)")
+"""Riak's words for an update that does not fit a data type. They quote the update."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fetched(Generic[_V]):
-    """The result of a read of a data type.
+    """The result of a read of a data type. It is true if the key `exists`, whatever its value is.
 
     Attributes:
         value: all concurrent updates merged; 0 or empty if the key does not exist.
@@ -63,6 +67,9 @@ class Fetched(Generic[_V]):
     context: Context | None = None
     ttl_s: float | None = None
     reached_primary: bool = True
+
+    def __bool__(self) -> bool:
+        return self.exists
 
 
 class DataTypeKey(Generic[_V]):
@@ -82,7 +89,7 @@ class DataTypeKey(Generic[_V]):
         self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
 
     async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
-        """Read the key. A missing key is no error."""
+        """Read the key. A missing key is no error, and its result is false."""
         request = Request(method="GET", path=self._path)
         return self._fetched(await self._ask(request, options, ReadOptions), read=True)
 
@@ -126,6 +133,12 @@ class DataTypeKey(Generic[_V]):
             raise self._needs_type("the bucket's type has no datatype")
         if answer.status == 409 and b"allow_mult" in answer.body:
             raise self._needs_type("the bucket has no type, and not allow_mult")
+        invalid = _INVALID.match(answer.body) if answer.status == 400 else None
+        if invalid and (request.body or b"").startswith(invalid["start"]):  # not a map's field
+            held = invalid["kind"].decode()
+            if held not in self._kinds or (held == "gset" and b"remove" in invalid["start"]):
+                reason = f"the bucket's type has the datatype {held}, which cannot do this"
+                raise Refused(400, str(self._needs_type(reason)))
         return require_route(answer, "data types")
 
     def _fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
@@ -183,7 +196,7 @@ class SetKey(DataTypeKey[frozenset[str]]):
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members. Safe to repeat."""
-        await self._apply(set_operation(Members(add=members)), None, options)
+        await self._apply(set_operation(Members(add=_singly("add", members))), None, options)
 
     async def remove(
         self, *members: str, context: Context | None = None, **options: Unpack[UpdateOptions]
@@ -192,7 +205,7 @@ class SetKey(DataTypeKey[frozenset[str]]):
 
         A member that is added again at the same time stays. One that is missing is no error.
         """
-        operation = set_operation(Members(remove=members))
+        operation = set_operation(Members(remove=_singly("remove", members)))
         if context is None:
             seen = await self._read_before_removal(options)
             if not seen.exists:
@@ -210,7 +223,7 @@ class HllKey(DataTypeKey[int]):
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Count members. Safe to repeat."""
-        await self._apply(set_operation(Members(add=members)), None, options)
+        await self._apply(set_operation(Members(add=_singly("add", members))), None, options)
 
 
 class MapKey(DataTypeKey[dict[str, Any]]):
@@ -234,3 +247,14 @@ class MapKey(DataTypeKey[dict[str, Any]]):
             seen = await self._read_before_removal(options)
             operation, context = map_operation(changes, may_remove=seen.exists), seen.context
         await self._apply(operation, context, options)
+
+
+def _singly(method: str, members: tuple[str, ...]) -> tuple[str, ...]:
+    """The arguments of `add` or `remove`. Raises `BadRequest` if one is no text."""
+    for member in members:
+        if not isinstance(member, str):
+            raise BadRequest(
+                f"{method} takes each member as a text of its own, got {member!r:.80}: write"
+                f' {method}("a", "b"), or {method}(*members) for a list'
+            )
+    return members

@@ -6,10 +6,10 @@ background thread does the network IO. So resolvers, loaders and other callbacks
 thread, outside any event loop, and may use its database connection or this client.
 """
 
+import _thread
 import asyncio
 import os
-import selectors
-import threading
+import sys
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
@@ -17,8 +17,10 @@ from typing import TypeVar
 
 from dynamo.client.answers import Answer
 from dynamo.client.errors import Unreachable
+from dynamo.client.network.threads import unpatched
 from dynamo.client.network.transport import Transport
-from dynamo.client.requests import Request
+from dynamo.client.network.worker import Call, Work, Worker, new_loop
+from dynamo.client.requests import Request, checked_timeout_s
 from dynamo.errors import BadRequest
 
 _R = TypeVar("_R")
@@ -54,7 +56,8 @@ class BlockingConnections:
     def __init__(self, connect: Callable[[], Transport]) -> None:
         self._connect = connect
         self._by_pid: dict[int, _Process] = {}
-        weakref.finalize(self, _close_own, self._by_pid)  # also runs when the interpreter exits
+        # Not at exit, so that the `atexit` functions of the application still have the thread.
+        weakref.finalize(self, _drop_own, self._by_pid).atexit = False
 
     def enter(self) -> None:
         process = self._process()
@@ -64,9 +67,8 @@ class BlockingConnections:
     async def leave(self) -> None:
         process = self._process()
         with process.lock:
-            process.users = users = max(
-                0, process.users - 1
-            )  # a child may leave its parent's block
+            # A forked child may leave a block that its parent entered.
+            process.users = users = max(0, process.users - 1)
         if users == 0:
             process.close()
 
@@ -74,105 +76,98 @@ class BlockingConnections:
         self._process().close()
 
     async def exchange(self, request: Request, timeout_s: float) -> Answer:
-        _, answer = self._process().start(lambda transport: transport.exchange(request, timeout_s))
-        return _result(answer)
+        def work(transport: Transport) -> Awaitable[Answer]:
+            return transport.exchange(request, timeout_s)
+
+        try:
+            _, call = self._process().start(work, timeout_s, is_read=request.is_read)
+        except _NoThread:
+            if asyncio._get_running_loop() is not None:
+                raise
+        else:
+            return call.result()
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            return runner.run(self._alone(work))
 
     async def stream(self, request: Request, timeout_s: float) -> AsyncIterator[bytes]:
         async def opened(transport: Transport) -> AsyncIterator[bytes]:
             return transport.stream(request, timeout_s)
 
         process = self._process()
-        worker, opening = process.start(opened)
-        chunks = _result(opening)
-        while chunk := _result(process.resume(worker, lambda _: anext(chunks, b""))):
+        worker, opening = process.start(opened, timeout_s, is_read=True)
+        chunks = opening.result()
+        while chunk := process.resume(worker, lambda _: anext(chunks, b""), timeout_s).result():
             yield chunk
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
         return future.result(timeout_s)
+
+    async def _alone(self, work: Work[_R]) -> _R:
+        """Do `work` without the background thread, on connections of its own."""
+        transport = self._connect()
+        try:
+            return await work(transport)
+        finally:
+            await transport.close()
 
     def _process(self) -> "_Process":
         pid = os.getpid()
         return self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Process(self._connect))
 
 
-def _result(future: Future[_R]) -> _R:
-    """Wait for a request, which has a deadline of its own. Ctrl-C cancels it."""
-    try:
-        return future.result()
-    finally:
-        future.cancel()
+def _drop_own(by_pid: "dict[int, _Process]") -> None:
+    if (process := by_pid.get(os.getpid())) and (worker := process.take_worker()):
+        worker.stop()
 
 
-def _close_own(by_pid: "dict[int, _Process]") -> None:
-    if process := by_pid.get(os.getpid()):
-        process.close()
+class _NoThread(Unreachable):
+    """No thread can be started, as in an `atexit` function of Python 3.12."""
 
 
 class _Process:
     """What the threads of one process share. A fork may copy the lock while it is held."""
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
-        self.lock = threading.Lock()
+        # Reentrant, because a signal handler or a `__del__` may use the client.
+        self.lock = unpatched(_thread, "RLock")()
         self.users = 0
         self._connect = connect
-        self._worker: _Worker | None = None
+        self._worker: Worker | None = None
 
-    def start(self, work: Callable[[Transport], Awaitable[_R]]) -> "tuple[_Worker, Future[_R]]":
+    def start(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> tuple[Worker, Call[_R]]:
+        _require_threads()
+        checked_timeout_s(timeout_s)
         with self.lock:
-            worker = self._worker = self._worker or _Worker(self._connect)
-            return worker, worker.submit(work)
+            if self._worker is None or not self._worker.is_running:
+                try:
+                    self._worker = Worker(self._connect)
+                except RuntimeError as error:
+                    raise _NoThread(f"the client cannot start its thread: {error}") from error
+            return self._worker, self._worker.submit(work, timeout_s, is_read=is_read)
 
-    def resume(self, worker: "_Worker", work: Callable[[Transport], Awaitable[_R]]) -> Future[_R]:
+    def resume(self, worker: Worker, work: Work[_R], timeout_s: float) -> Call[_R]:
+        _require_threads()
         with self.lock:
             if worker is not self._worker:
                 raise Unreachable("the client was closed, or forked, during a listing")
-            return worker.submit(work)
+            return worker.submit(work, timeout_s, is_read=True)
 
-    def close(self) -> None:
+    def take_worker(self) -> Worker | None:
         with self.lock:
             worker, self._worker = self._worker, None
-        if worker is not None:
-            worker.stop()
+        return worker
+
+    def close(self) -> None:
+        if not sys.is_finalizing() and (worker := self.take_worker()):
+            try:
+                worker.drain()
+            finally:
+                worker.stop()
 
 
-class _Worker:
-    """A thread with an event loop and a transport."""
-
-    def __init__(self, connect: Callable[[], Transport]) -> None:
-        # Not epoll: a forked child shares that with its parent, and would unregister the parent's
-        # sockets when it frees its copies of them.
-        self._loop = asyncio.SelectorEventLoop(selectors.PollSelector())
-        self._stopping = asyncio.Event()
-        self._requests: set[asyncio.Task[object]] = set()
-        self._serving = self._loop.create_task(self._serve(connect))  # runs before any request
-        self._thread = threading.Thread(target=self._run, name="dynamo-client", daemon=True)
-        self._thread.start()
-
-    def submit(self, work: Callable[[Transport], Awaitable[_R]]) -> Future[_R]:
-        return asyncio.run_coroutine_threadsafe(self._request(work), self._loop)
-
-    def stop(self) -> None:
-        """Let the requests in progress finish, then close the connections and end the thread."""
-        self._loop.call_soon_threadsafe(self._stopping.set)
-        if threading.current_thread() is not self._thread:  # garbage is collected in any thread
-            self._thread.join()
-
-    def _run(self) -> None:
-        self._loop.run_until_complete(self._serving)
-        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-        self._loop.close()
-
-    async def _serve(self, connect: Callable[[], Transport]) -> None:
-        self._transport = connect()
-        await self._stopping.wait()
-        await asyncio.gather(*self._requests, return_exceptions=True)
-        await self._transport.close()
-
-    async def _request(self, work: Callable[[Transport], Awaitable[_R]]) -> _R:
-        task = asyncio.current_task()
-        assert task is not None
-        self._requests.add(task)
-        try:
-            return await work(self._transport)
-        finally:
-            self._requests.discard(task)
+def _require_threads() -> None:
+    if sys.is_finalizing():
+        raise Unreachable(
+            "nothing was sent, because Python is shutting down: make the request in an `atexit`"
+            " function, not in `__del__`"
+        )

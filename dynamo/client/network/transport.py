@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -15,10 +16,12 @@ from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.failover import Failover
+from dynamo.client.network.names import NameResolver
 from dynamo.client.network.routing import Routing
-from dynamo.client.paths import query_text
+from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import Attempt, Request, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.lifetimes import TTL_S_MIN
 from dynamo.credentials import Credentials
 from dynamo.errors import DynamoError
 
@@ -48,8 +51,9 @@ class Transport:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
         tls = credentials.tls or True
+        connector = partial(aiohttp.TCPConnector, ssl=tls, resolver=NameResolver())
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=_CONNECTIONS_MAX, ssl=tls),
+            connector=connector(limit=_CONNECTIONS_MAX),
             headers=credentials.headers,
             cookie_jar=aiohttp.DummyCookieJar(),
             # The application handles Content-Encoding: values are returned exactly as stored.
@@ -61,7 +65,7 @@ class Transport:
             middlewares=(_send_once,),
         )
         # Pings must not wait for a connection while many requests wait for answers.
-        self._pings = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, ssl=tls))
+        self._pings = aiohttp.ClientSession(connector=connector(limit=0))
         self._failover = Failover(endpoints, self._answers)
         may_use = credentials.may_go_to if all_members else None
         self._routing = Routing(endpoints, self._placement, may_use=may_use)
@@ -151,7 +155,7 @@ class Transport:
         if self._session.closed:
             raise Unreachable("the client was closed before the request was sent")
         server_ms = max(1, int(attempt.answer_s * _SERVER_SHARE * 1000))
-        query = query_text([*request.options, ("timeout", server_ms)])
+        query = query_text([*request.options, *_time_left(request), ("timeout", server_ms)])
         body: bytes | io.BytesIO | None = request.body
         if isinstance(body, bytes) and len(body) > _ONE_PIECE_BYTES_MAX:
             body = io.BytesIO(body)
@@ -163,6 +167,14 @@ class Transport:
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=attempt.dial_s),
         )
+
+
+def _time_left(request: Request) -> list[Option]:
+    """The options that let a value expire at the request's instant, if they are sent now."""
+    if request.expires_at_s is None:
+        return []
+    left_s = max(request.expires_at_s - time.monotonic(), TTL_S_MIN)  # 0 would mean never
+    return [("ttl_s", f"{left_s:.3f}"), ("ttl_jitter", 0)]
 
 
 class _Ended(aiohttp.ClientError):

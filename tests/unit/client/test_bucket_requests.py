@@ -2,11 +2,14 @@
 
 import asyncio
 from http.cookies import SimpleCookie
+from types import SimpleNamespace
 
 import pytest
 
-from dynamo import Client, Session
+from dynamo import Client, Session, UsageWarning
+from dynamo.client import buckets
 from dynamo.client.errors import Refused, Unsupported
+from dynamo.client.network import transport
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import MISSING, STORED, VCLOCK, node, says, shows
 
@@ -93,3 +96,60 @@ async def test_all_requests_of_an_operation_carry_its_id():
             await client.bucket("b").get("k", request_id="two\nlines")
     assert [request.headers["x-request-id"] for request in one.requests] == ["r-1", "r-1"]
     assert "request_id" not in one.requests[0].query
+
+
+def lives(ttl):
+    return says(200, b"v", Content_Type="a/b", X_Riak_Vclock="AQI=", X_Dynamo_TTL=ttl)
+
+
+@pytest.fixture
+def pass_time(monkeypatch):
+    """Moves the clock that the client reads, and not that of the event loop."""
+    clock = SimpleNamespace(now_s=1000.0, monotonic=lambda: clock.now_s)
+    for module in (buckets, transport):
+        monkeypatch.setattr(module, "time", clock)
+
+    def pass_time(seconds):
+        clock.now_s += seconds
+        return b"new"
+
+    return pass_time
+
+
+async def test_a_kept_expiry_is_not_delayed_by_a_slow_read_change_or_endpoint(pass_time):
+    def slow(seconds, answer):
+        return lambda request: pass_time(seconds) and answer(request)
+
+    script = slow(1, lives("60.000")), slow(70, says(503, X_Dynamo_Definite="true")), EXPIRES
+    async with node(*script) as one:
+        urls = [one.url, one.url.replace("127.0.0.1", "localhost")]
+        async with Client(urls, direct=False) as client:
+            await client.bucket("b").update("k", lambda _: pass_time(9), keep_ttl=True, ttl_s=99)
+    sent = [(put.query.getall("ttl_s"), put.query["ttl_jitter"]) for put in one.requests[1:]]
+    assert sent == [(["50.000"], "0"), (["0.001"], "0")]
+
+
+@pytest.mark.parametrize(("ttl", "change_s"), [("5.000", 6), ("0.000", 0)])
+async def test_a_value_that_expires_during_its_update_is_not_written(pass_time, ttl, change_s):
+    async with node(lives(ttl)) as one, Client([one.url]) as client:
+        written = await client.bucket("b").update("k", lambda _: pass_time(change_s), keep_ttl=True)
+    assert (written, len(one.requests)) == (None, 1)
+
+
+@pytest.mark.parametrize(("read", "sent"), [(shows(), "0"), (MISSING, "60")])
+async def test_never_is_kept_too_and_only_a_new_key_gets_the_given_ttl(read, sent):
+    async with node(read, EXPIRES) as one, Client([one.url]) as client:
+        await client.bucket("b").update("k", lambda _: b"", keep_ttl=True, ttl_s=60)
+    assert one.requests[1].query.getall("ttl_s") == [sent]
+
+
+async def test_an_update_that_drops_an_expiry_unasked_warns_once():
+    script = lives("60"), EXPIRES, shows(), STORED, *[lives("60"), STORED] * 4
+    async with node(*script) as one, Client([one.url]) as client:
+        for how in ({}, {}, {"ttl_s": 0}, {"keep_ttl": False}):
+            await client.bucket("b").update("k", lambda _: b"", **how)
+        with pytest.warns(UsageWarning, match="keep_ttl") as warned:
+            await client.bucket("b").update("k", lambda _: b"")
+        await client.bucket("b").update("k", lambda _: b"")
+    assert [warning.filename for warning in warned] == [__file__]
+    assert "ttl_s" not in one.requests[-1].query

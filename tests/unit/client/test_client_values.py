@@ -81,3 +81,11 @@ def test_a_resolver_that_returns_something_else_is_told_so() -> None:
     found = Found(siblings=(MILK, EGGS), context=CONTEXT, resolve=lambda values: cast("Value", b""))
     with pytest.raises(BadRequest):
         _ = found.value
+
+
+@pytest.mark.parametrize(
+    ("siblings", "exists"),
+    [((), False), ((TOMBSTONE,) * 2, False), ((Value(body=b""),), True), ((MILK, TOMBSTONE), True)],
+)
+def test_a_result_is_true_only_if_the_key_has_a_value(siblings, exists):
+    assert bool(Found(siblings=siblings, context=CONTEXT)) is exists

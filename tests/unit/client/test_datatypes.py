@@ -104,3 +104,38 @@ def test_no_field_of_a_map_hides_another():
         "a_set_flag": True,
         "b": {"c_d": "e"},
     }
+
+
+async def test_a_missing_key_is_false_and_a_counter_of_zero_is_true():
+    async with node(lacks("counter"), holds("counter", 0)) as one, Client([one.url]) as client:
+        assert not await typed(client).counter("k").get()
+        assert await typed(client).counter("k").get()
+
+
+def invalid(kind, quoted):
+    return says(400, f"Invalid operation on datatype '{kind}': {quoted}\n".encode())
+
+
+@pytest.mark.parametrize(
+    ("answer", "mistake", "advice"),
+    [
+        (STORED, lambda b: b.set("k").add(["a"]), r"add\(\*members"),
+        (STORED, lambda b: b.set("k").remove({"a"}), r"remove\(\*members"),
+        (says(404, b"Unknown bucket type: t"), lambda b: b.set("k").add("a"), "activate"),
+        (invalid("set", "1"), lambda b: b.counter("k").increment(), "datatype counter"),
+        (
+            invalid("gset", '{"remove_all":["a"]}'),
+            lambda b: b.set("k").remove("a", context=CONTEXT),
+            "datatype set",
+        ),
+        (
+            invalid("set", '{"add_all":["?"]}'),
+            lambda b: b.map("k").update({"s": Members(add=["\ud800"])}),
+            "Invalid operation",
+        ),
+    ],
+)
+async def test_the_error_of_a_mistake_names_what_to_do_instead(answer, mistake, advice):
+    async with node(answer) as one, Client([one.url]) as client:
+        with pytest.raises(BadRequest, match=advice):
+            await mistake(typed(client))

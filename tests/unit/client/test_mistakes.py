@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dynamo import Client
+from dynamo import Client, SyncClient
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import CONTEXT, STORED, node, refusing_url, says, shows
 
@@ -71,3 +71,11 @@ async def test_a_write_goes_on_if_the_bucket_cannot_be_checked_and_the_next_chec
         for _ in range(3):
             await client.bucket("b", resolve=first).put("k", b"", context=CONTEXT)
     assert [request.method for request in one.requests] == ["GET", "PUT", "GET", "PUT", "PUT"]
+
+
+async def test_the_wrong_kind_of_with_names_the_other_client():
+    with pytest.raises(TypeError, match="use SyncClient"), Client([refusing_url()]):
+        pass
+    with pytest.raises(TypeError, match="use Client"):
+        async with SyncClient([refusing_url()]):
+            pass

@@ -1,0 +1,60 @@
+"""Looks up host names without the thread pool of the event loop; `threads.py` says why."""
+
+import asyncio
+import socket
+from contextlib import suppress
+
+from aiohttp.abc import AbstractResolver, ResolveResult
+
+from dynamo.client.network.threads import start_thread, unpatched
+
+_Outcome = list[ResolveResult] | Exception
+
+_NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
+
+
+class NameResolver(AbstractResolver):
+    """Uses a thread for each lookup. aiohttp makes one lookup at a time for a host."""
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        loop = asyncio.get_running_loop()
+        outcomes: asyncio.Queue[_Outcome] = asyncio.Queue()
+
+        def look_up() -> None:
+            outcome: _Outcome
+            try:
+                outcome = _addresses(host, port, family)
+            except Exception as error:  # raised in the caller
+                outcome = error
+            with suppress(RuntimeError):  # the loop was closed meanwhile
+                loop.call_soon_threadsafe(outcomes.put_nowait, outcome)
+
+        try:
+            start_thread(look_up, "dynamo-names")
+        except RuntimeError:  # Python 3.12 starts no thread in an `atexit` function
+            look_up()
+        outcome = await outcomes.get()
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    async def close(self) -> None:
+        pass
+
+
+def _addresses(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
+    getaddrinfo, getnameinfo = unpatched(socket, "getaddrinfo"), unpatched(socket, "getnameinfo")
+    found = getaddrinfo(host, port, family, socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
+    return [
+        ResolveResult(
+            hostname=host,
+            host=getnameinfo(address, _NUMERIC)[0],  # keeps the zone of a link-local address
+            port=port,
+            family=its_family,
+            proto=proto,
+            flags=socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+        )
+        for its_family, _, proto, _, address in found
+    ]

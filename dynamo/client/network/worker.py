@@ -1,0 +1,167 @@
+"""The background thread of a `SyncClient`, with its event loop and its transport.
+
+Callers share no lock with the thread, and each of their waits has a deadline. So a thread that is
+stuck or has died costs an error, and never a hang.
+"""
+
+import _thread
+import asyncio
+import selectors
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+
+from dynamo.client.errors import NoAnswer, Unreachable
+from dynamo.client.network.threads import Wakeup, start_thread, unpatched
+from dynamo.client.network.transport import Transport
+
+_R = TypeVar("_R")
+
+Work = Callable[[Transport], Awaitable[_R]]
+
+GRACE_S = 2.0
+"""How long a caller waits beyond the deadline of its request. The request's own error, which says
+more, comes less than a second after that deadline."""
+
+_START_S_MAX = 10.0
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    """An event loop that a fork does not disturb."""
+    # Not epoll: a forked child shares that with its parent, and would unregister the parent's
+    # sockets when it frees its copies of them.
+    return asyncio.SelectorEventLoop(selectors.PollSelector())
+
+
+class Call(Generic[_R]):
+    """Work that a caller hands to the thread.
+
+    Attributes:
+        deadline_s: when the caller gives up, by `time.monotonic`.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, timeout_s: float, *, is_read: bool) -> None:
+        self.deadline_s = time.monotonic() + timeout_s + GRACE_S
+        self._loop = loop
+        self._is_read = is_read
+        self._done = Wakeup()
+        self._task: asyncio.Future[_R] | None = None
+        self._is_abandoned = False
+
+    def begin(self, work: Work[_R], transport: Transport) -> "asyncio.Future[_R] | None":
+        """Start the work, in the thread; None if the caller has given up already."""
+        if not self._is_abandoned:
+            self._task = asyncio.ensure_future(work(transport))
+            self._task.add_done_callback(lambda _: self._done.set())
+        return self._task
+
+    def result(self) -> _R:
+        """Wait for the work. Ctrl-C cancels it.
+
+        Raises:
+            NoAnswer: the thread has not finished it in time.
+        """
+        try:
+            self._done.wait(max(0.0, self.deadline_s - time.monotonic()))
+        finally:
+            self._is_abandoned = True
+            task = self._task
+            if task is not None and not task.done():
+                with suppress(RuntimeError):  # the loop is closed
+                    self._loop.call_soon_threadsafe(task.cancel)
+        if task is None or not task.done() or task.cancelled():
+            raise NoAnswer(
+                "the client's background thread did not answer in time: the process is overloaded,"
+                " or its server lets no threads run (uWSGI needs --enable-threads)",
+                definite=self._is_read,
+            )
+        return task.result()
+
+
+class Worker:
+    """A thread with an event loop and a transport.
+
+    Attributes:
+        is_running: whether it takes work.
+    """
+
+    def __init__(self, connect: Callable[[], Transport]) -> None:
+        """Start the thread. No other greenlet runs meanwhile, so the caller may hold a lock.
+
+        Raises:
+            RuntimeError: no thread can be started.
+            Unreachable: the thread cannot make its event loop or its transport.
+        """
+        self.is_running = False
+        self._failure = f"nothing happened for {_START_S_MAX:g} s"
+        self._ident = 0
+        self._stopping = asyncio.Event()
+        self._tasks: set[asyncio.Future[Any]] = set()
+        self._busy_until_s = 0.0
+        self._starting = unpatched(_thread, "allocate_lock")()
+        self._starting.acquire()
+        self._join = start_thread(lambda: self._run(connect), "dynamo-client")
+        self._starting.acquire(timeout=_START_S_MAX)
+        if not self.is_running:
+            self._stopping.set()  # in case it still starts
+            raise Unreachable(f"the client's background thread did not start: {self._failure}")
+
+    def submit(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> Call[_R]:
+        """Hand over work that ends by itself within `timeout_s`.
+
+        Raises:
+            Unreachable: the thread has ended.
+        """
+        call: Call[_R] = Call(self._loop, timeout_s, is_read=is_read)
+        self._busy_until_s = max(self._busy_until_s, call.deadline_s)
+        try:
+            self._loop.call_soon_threadsafe(self._begin, call, work)
+        except RuntimeError as error:
+            raise Unreachable("the client's background thread has ended") from error
+        return call
+
+    def drain(self) -> None:
+        """Wait for the work in progress, until the last of its deadlines."""
+
+        async def others(_: Transport) -> None:
+            if tasks := self._tasks - {asyncio.current_task()}:
+                await asyncio.wait(tasks)
+
+        with suppress(NoAnswer, Unreachable):
+            self.submit(others, self._busy_until_s - time.monotonic(), is_read=True).result()
+
+    def stop(self) -> None:
+        """Close the connections and end the thread, once the work in progress has ended."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._stopping.set)
+        if unpatched(_thread, "get_ident")() != self._ident:  # garbage is collected in any thread
+            self._join(GRACE_S)
+
+    def _run(self, connect: Callable[[], Transport]) -> None:
+        self._ident = unpatched(_thread, "get_ident")()
+        try:
+            # Made here, because gevent ties sockets and selectors to the thread that makes them.
+            with asyncio.Runner(loop_factory=new_loop) as runner:
+                self._loop = runner.get_loop()
+                runner.run(self._serve(connect))
+        except Exception as error:
+            if self.is_running:
+                raise
+            self._failure = str(error)
+            self._starting.release()
+        finally:
+            self.is_running = False
+
+    async def _serve(self, connect: Callable[[], Transport]) -> None:
+        self._transport = connect()
+        self.is_running = True
+        self._starting.release()
+        await self._stopping.wait()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._transport.close()  # in no `finally`, which a forked child could run as well
+
+    def _begin(self, call: Call[_R], work: Work[_R]) -> None:
+        if (task := call.begin(work, self._transport)) is not None:
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
