@@ -8,11 +8,11 @@ against a limit, so nobody can lock out a client that has logged in, or has a ge
 import asyncio
 import hashlib
 import ipaddress
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property
+from functools import cached_property, partial
 from hmac import compare_digest
-from typing import Final
+from typing import Final, TypeVar
 
 from dynamo.core.users.passwords import hash_chosen, hash_generated, salt_of
 from dynamo.core.users.rates import Rates
@@ -20,12 +20,15 @@ from dynamo.errors import Overloaded, TooManyRequests
 
 ATTEMPTS_MAX: Final = 5
 ATTEMPTS_S: Final = 60.0
-"""So many unrecognised passwords in this time, for one user from one address."""
+"""So many different unrecognised passwords in this time, for one user from one address."""
 
 HASHES_MAX: Final = 16
 """Slow hashes that may wait for the thread."""
 
-_RECOGNISED_MAX: Final = 8192  # twice the passwords that can be valid at one time
+_REMEMBERED_MAX: Final = 8192  # twice the passwords that can be valid at one time
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 
 class PasswordChecks:
@@ -35,7 +38,9 @@ class PasswordChecks:
         self._secret_bytes = secret_bytes
         self._attempts = Rates(ATTEMPTS_S)
         self._recognised: dict[bytes, bytes] = {}  # the keyed hash for a stored form
-        self._hashing: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
+        self._counted: dict[Hashable, None] = {}
+        self._hashes: dict[tuple[bytes, bytes], asyncio.Future[bytes]] = {}
+        self._waiting: set[asyncio.Future[bytes]] = set()
         self._thread = ThreadPoolExecutor(1, "passwords")
 
     def close(self) -> None:
@@ -59,35 +64,42 @@ class PasswordChecks:
             TooManyRequests: this address has tried too many for this user.
             Overloaded: too many hashes wait.
         """
-        salts = [(form, salt_of(form)) for form in stored if form not in self._recognised]
         keyed, subject = self._keyed(password), (user, _network_of(host))
-        # The connections of one pool all come with the same password at once: that is one attempt.
-        if not any((salt, keyed) in self._hashing for _, salt in salts):
+        # A pool of connections, or a worker with yesterday's password, makes one attempt.
+        attempt = subject, keyed
+        if attempt not in self._counted:
             now_s = asyncio.get_running_loop().time()
             if wait_s := self._attempts.take(subject, ATTEMPTS_MAX, now_s):
                 raise TooManyRequests("too many wrong passwords from this address", wait_s)
-        for form, salt in salts:
+            _remember(self._counted, attempt, None)
+        for form in stored:
+            salt = None if form in self._recognised else salt_of(form)
             if salt is not None and compare_digest(form, await self.hashed(password, salt)):
-                if len(self._recognised) >= _RECOGNISED_MAX:
-                    del self._recognised[next(iter(self._recognised))]
-                self._recognised[form] = keyed
+                _remember(self._recognised, form, keyed)
                 self._attempts.forget(subject)
                 return
 
     def hashed(self, password: bytes, salt: bytes) -> Awaitable[bytes]:
-        """The stored form of a chosen password.
+        """The stored form of a chosen password. It is computed once, also for a wrong one.
 
         Raises:
             Overloaded: too many hashes wait.
         """
         name = salt, self._keyed(password)
-        if name not in self._hashing:
-            if len(self._hashing) >= HASHES_MAX:
+        if name not in self._hashes:
+            if len(self._waiting) >= HASHES_MAX:
                 raise Overloaded(f"{HASHES_MAX} passwords are being checked; try again")
             loop = asyncio.get_running_loop()
-            self._hashing[name] = loop.run_in_executor(self._thread, hash_chosen, password, salt)
-            self._hashing[name].add_done_callback(lambda _: self._hashing.pop(name))
-        return asyncio.shield(self._hashing[name])
+            hashing = loop.run_in_executor(self._thread, hash_chosen, password, salt)
+            self._waiting.add(hashing)
+            hashing.add_done_callback(partial(self._on_hashed, name))
+            _remember(self._hashes, name, hashing)
+        return asyncio.shield(self._hashes[name])
+
+    def _on_hashed(self, name: tuple[bytes, bytes], hashing: asyncio.Future[bytes]) -> None:
+        self._waiting.discard(hashing)
+        if hashing.cancelled() or hashing.exception():
+            self._hashes.pop(name, None)
 
     def _keyed(self, password: bytes) -> bytes:
         return hashlib.blake2b(password, key=self._key, digest_size=32).digest()
@@ -95,6 +107,12 @@ class PasswordChecks:
     @cached_property
     def _key(self) -> bytes:
         return self._secret_bytes(32)
+
+
+def _remember(memory: dict[_K, _V], name: _K, value: _V) -> None:
+    memory[name] = value
+    if len(memory) > _REMEMBERED_MAX:
+        del memory[next(iter(memory))]
 
 
 def _network_of(host: str) -> str:

@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
+from dynamo.core.users.doubts import doubts_about
 from dynamo.core.users.passwords import GENERATED_BYTES, SALT_BYTES, generated, hash_generated
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
@@ -20,6 +21,7 @@ class Users:
         self, node: Node, passwords: PasswordChecks, secret_bytes: Callable[[int], bytes]
     ) -> None:
         self._book = node.view.users
+        self._properties = node.properties
         self._publisher = node.user_publisher
         self._passwords = passwords
         self._secret_bytes = secret_bytes
@@ -36,7 +38,7 @@ class Users:
         """Make a user. It gets a generated password unless `change` has one."""
         shown, stored = await self._new_password(change)
         fact = self._book.creation(name, self._secret_bytes(_NONCE_BYTES), change, stored)
-        return await self._publish(name, fact, shown)
+        return await self._publish(name, fact, change, shown)
 
     async def change(self, name: str, change: UserChange) -> UserChanged:
         """Change a user."""
@@ -44,11 +46,11 @@ class Users:
             raise BadRequest("the request names no change")
         is_wanted = change.generate_password or change.password is not None
         shown, stored = await self._new_password(change) if is_wanted else (None, None)
-        return await self._publish(name, self._book.change(name, change, stored), shown)
+        return await self._publish(name, self._book.change(name, change, stored), change, shown)
 
     async def remove(self, name: str) -> UserChanged:
         """Remove a user with its passwords and grants."""
-        return await self._publish(name, self._book.removal(name), None)
+        return await self._publish(name, self._book.removal(name), UserChange(), None)
 
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
         """The password if it is generated, and its stored form."""
@@ -60,7 +62,14 @@ class Users:
         salt = self._secret_bytes(SALT_BYTES)
         return None, await self._passwords.hashed(change.password.encode(), salt)
 
-    async def _publish(self, name: str, fact: Fact, password: str | None) -> UserChanged:
+    async def _publish(
+        self, name: str, fact: Fact, change: UserChange, password: str | None
+    ) -> UserChanged:
         unaware = await self._publisher.publish(fact)
         user = self._book.users.get(name)
-        return UserChanged(user=user.info if user else None, password=password, unaware=[*unaware])
+        return UserChanged(
+            user=user.info if user else None,
+            password=password,
+            unaware=[*unaware],
+            warnings=doubts_about(change, user, self._properties.types()) if user else [],
+        )

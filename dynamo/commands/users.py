@@ -74,7 +74,9 @@ def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str
 @asks_nodes
 @_choose
 @_save
-@click.option("--keep-old", is_flag=True, help="The present password stays valid too.")
+@click.option(
+    "--keep-old", is_flag=True, help="The present password stays valid too, until --drop-old."
+)
 @click.option("--drop-old", is_flag=True, help="Only end the password that --keep-old kept.")
 @click.argument("name")
 def password(
@@ -240,6 +242,8 @@ def _hand_over(name: str, changed: UserChanged, chosen: str | None, save: Path |
 def _finish(done: str, changed: UserChanged, save: Path | None = None) -> None:
     # `$(...)` gets only the password or the login.
     click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
+    for warning in changed.warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
     if changed.unaware:
         click.echo(
             f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"

@@ -148,6 +148,12 @@ class UserBook:
             values[_entry_of(grant)] = None
         if change.keep_old_password and (password is None or change.drop_old_password):
             raise BadRequest("keep_old_password needs a new password, and no drop_old_password")
+        if change.keep_old_password and _OLD_PASSWORD in held:
+            raise BadRequest(
+                f"{name} has two passwords already, and clients may use either. If all use the"
+                " newer, drop the old one first (--drop-old); if the newer is lost, first set the"
+                " one in use again (--choose)"
+            )
         if password is not None:
             values[_PASSWORD] = password
         if password is not None or change.drop_old_password:

@@ -19,7 +19,8 @@ class UserChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     Attributes:
         password: a new password. A new user without one gets a generated password.
         generate_password: generate a new password, which the answer shows once.
-        keep_old_password: the password so far stays valid beside the new one.
+        keep_old_password: the password so far stays valid beside the new one. Refused while an
+            earlier one is kept.
         drop_old_password: a password that was kept is not valid any more.
         grant: permissions to add.
         revoke: permissions to take away, each exactly as it was granted.
@@ -71,11 +72,13 @@ class UserChanged(msgspec.Struct, frozen=True, kw_only=True):
         user: as it is now; null if it was removed.
         password: the generated password, which is not stored and cannot be shown again.
         unaware: the nodes that have not confirmed the change. They learn it when they are reached.
+        warnings: the parts of the change that probably do not do what was meant.
     """
 
     user: UserInfo | None
     password: str | None
     unaware: list[str]
+    warnings: list[str] = []
 
     def __repr__(self) -> str:
         return f"UserChanged(user={self.user}, unaware={self.unaware}, ...)"

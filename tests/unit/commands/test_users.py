@@ -62,9 +62,22 @@ async def test_a_password_is_changed_without_a_gap(run):
     old = (await run("user add ann --admin --config node.toml")).stdout.strip()
     changed = await run("user password ann --keep-old --save new --user ann", PASSWORD=old)
     assert read_login("new")[1] not in changed.output
+    assert "--drop-old" in (await run("user password ann --keep-old --login-file new", 1)).stderr
     await run("user list", USER="ann", PASSWORD=old)
     await run("user password ann --drop-old --login-file new")
     await run("user list", 1, USER="ann", PASSWORD=old)
+
+
+async def test_a_grant_or_revocation_without_effect_is_warned_of_with_its_likely_meaning(run):
+    async def warning_of(line):
+        return (await run(f"{line} shop --config node.toml")).stderr
+
+    await run("user add shop --config node.toml")
+    assert "`default carts`" in await warning_of("grant riak_kv.get on carts to")
+    assert "mean counters" in await warning_of("grant riak_kv.get on counter visits to")
+    assert not await warning_of("grant riak_kv.get on default carts to")
+    assert not await warning_of("grant riak_kv.get on any to")
+    assert "wider" in await warning_of("revoke riak_kv.get on default carts from")
 
 
 async def test_nodes_that_have_not_heard_are_named(run, monkeypatch):

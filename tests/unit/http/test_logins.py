@@ -10,6 +10,7 @@ import pytest
 
 from dynamo.api import password_checks
 from dynamo.api.logins import Origin
+from dynamo.core.users.passwords import hash_generated
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
@@ -204,7 +205,6 @@ async def test_without_required_logins_only_users_are_locked(logins, caplog):
 async def test_a_chosen_password_is_hashed_once_and_ends_when_it_is_changed(quick_scrypt):
     async with door() as at:
         old = await at.user((Permission.GET,), name="app", password="with:a colon")
-        quick_scrypt.clear()
         statuses = await asyncio.gather(*(at.status("GET", OBJECT, old) for _ in range(20)))
         assert (statuses, len(quick_scrypt)) == ([404] * 20, 1)
         await at.change("POST", "app", password="the next one")
@@ -224,6 +224,37 @@ async def test_guesses_are_slowed_down_and_lock_out_no_working_login(quick_scryp
             assert statuses == [401] * 5 + [429] * 3
         assert len(quick_scrypt) == 5
         assert await at.status("GET", OBJECT, working) == 404
+
+
+async def test_a_worker_with_the_old_password_does_not_lock_out_the_new_one(quick_scrypt):
+    async with door() as at:
+        old = await at.user((Permission.GET,), name="app", password="the old password")
+        await at.change("POST", "app", password="the new password")
+        quick_scrypt.clear()
+        pool = await asyncio.gather(*(at.status("GET", OBJECT, old) for _ in range(8)))
+        later = [await at.status("GET", OBJECT, old) for _ in range(8)]
+        assert (pool + later, len(quick_scrypt)) == ([401] * 16, 1)
+        assert await at.status("GET", OBJECT, basic("app", "the new password")) == 404
+
+
+async def test_guesses_do_not_lock_out_a_generated_password_that_was_never_used():
+    async with door() as at:
+        login = await at.user((Permission.GET,), name="app")
+        assert [await at.status("GET", OBJECT, basic("app", n)) for n in range(6)][-1] == 429
+        assert await at.status("GET", OBJECT, login) == 404
+
+
+async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
+    async with door() as at:
+        password = (await at.change("PUT", "app"))["password"]
+        stored = b"app:" + hash_generated(password.encode())
+        for login in (
+            {"X-Forwarded-For": "127.0.0.1", "X-Forwarded-User": "local-admin"},
+            basic("local-admin", ""),
+            {"Authorization": f"Basic {base64.b64encode(stored).decode()}"},
+        ):
+            assert await at.status("GET", "/admin/me", login) == 401
+        assert await at.status("GET", "/admin/me", basic("app", password)) == 200
 
 
 async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on():

@@ -1,0 +1,39 @@
+"""Warns of grants and revocations that are valid, but probably do not do what was meant."""
+
+import difflib
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX
+from dynamo.core.users.book import User
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import Grant, scope_in_words
+
+_TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
+
+
+def doubts_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
+    """The warnings of a change that has led to `user`. `types` says whether each is active."""
+    by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
+    doubts = (doubt for grant in by_type.values() for doubt in _about_type(grant, types))
+    said = list(islice(doubts, _TYPES_NAMED_MAX))
+    return said + [
+        f"{user.info.name} keeps {grant.permission} on {scope_in_words(grant.scope)} through a"
+        " wider grant"
+        for grant in change.revoke
+        if user.may(grant.permission, grant.scope)
+    ]
+
+
+def _about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[str]:
+    name, is_active = grant.bucket_type, types.get(grant.scope[0])
+    if is_active is None:
+        known = [one.decode("utf-8", "replace") for one in types]
+        similar = difflib.get_close_matches(name[:BUCKET_TYPE_BYTES_MAX], known, n=1, cutoff=0.8)
+        meant = f"did you mean {similar[0]}?" if similar else "buckets without a type have default"
+        if not similar and not grant.bucket:
+            meant = f"for the bucket {name}, grant on `default {name}`"
+        yield f"there is no bucket type {name}, so the grant allows nothing yet; {meant}"
+    elif not is_active:
+        yield f"the bucket type {name} is not active, so the grant allows nothing yet"
