@@ -18,6 +18,7 @@ import click
 from dynamo.bench.options import NODES_VARIABLE, URL_DEFAULT, blames_variable
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
+from dynamo.terminal_text import guard_terminal
 from dynamo.version import VERSION
 
 if TYPE_CHECKING:
@@ -87,6 +88,7 @@ class Commands(click.Group):
             raise click.ClickException("\n".join(said)) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
+        guard_terminal()
         try:
             return super().main(*args, **extra)
         except OSError as error:

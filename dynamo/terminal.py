@@ -1,10 +1,20 @@
 """The console that commands print their results to."""
 
-from typing import Final
+from typing import Any, Final
 
 from rich.console import Console
+from rich.text import Text
+
+from dynamo.terminal_text import escaped
 
 _COLUMNS_MAX: Final = 100_000
+
+
+class _Escaping(Console):
+    """Escapes each text itself, since its colours have to pass `guard_terminal`."""
+
+    def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
+        return super().render_str(escaped(text), **options)
 
 
 def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
@@ -15,7 +25,7 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
         fitted: fit tables to the terminal, as a display that is redrawn needs it. This cuts their
             cells short, and an address or a number with it.
     """
-    return Console(
+    return _Escaping(
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,
         markup=False,

@@ -5,7 +5,6 @@ their own, so that scripts notice them.
 """
 
 import base64
-import json
 import shlex
 import sys
 from collections.abc import Sequence
@@ -23,7 +22,7 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Holder, Located, checked
 from dynamo.client.values import Context, Found
-from dynamo.commands.printing import Exit, print_json, print_receipt, table_of
+from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
 from dynamo.core.values import Value
 
 
@@ -119,7 +118,8 @@ def warn_of_stand_ins(*, has_value: bool) -> None:
 def _print_siblings(target: Target, found: Found) -> None:
     count = len(found.siblings)
     for number, value in enumerate(found.siblings, start=1):
-        what = "deleted" if value.deleted else f"{value.content_type}, {len(value.body)} bytes"
+        what = f"{one_line(value.content_type)}, {len(value.body)} bytes"
+        what = "deleted" if value.deleted else what
         if (ttl_s := found.ttls_s[number - 1]) is not None and not value.deleted:
             what += f", {expiry_text(ttl_s)}"
         click.echo(f"--- sibling {number} of {count}: {what}")
@@ -140,11 +140,6 @@ def expiry_text(ttl_s: float) -> str:
     if hours:
         return f"expires in {hours} h {minutes} min"
     return f"expires in {minutes} min {seconds} s" if minutes else f"expires in {ttl_s:.1f} s"
-
-
-def one_line(text: str) -> str:
-    """A user's text as one line that cannot control a terminal: as it is, or as a JSON string."""
-    return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
 
 
 def _value_json(value: Value, ttl_s: float | None) -> Json:

@@ -10,9 +10,8 @@ from dynamo.client.bucket_requests import LISTING_S
 from dynamo.client.errors import Refused
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import one_line
 from dynamo.commands.key_options import examples
-from dynamo.commands.printing import print_json
+from dynamo.commands.printing import one_line, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
     check_names,

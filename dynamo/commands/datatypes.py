@@ -13,9 +13,9 @@ from dynamo.client.datatypes.operations import Increment, Members
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.ask import Target, expiry_text, one_line, warn_of_stand_ins, write_options
+from dynamo.commands.ask import Target, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.key_options import Command, examples
-from dynamo.commands.printing import Exit, print_json
+from dynamo.commands.printing import Exit, one_line, print_json
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)

@@ -18,6 +18,7 @@ from dynamo.core.dumps.contents import Selection, decode, encode
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, DynamoError
+from dynamo.terminal_text import unguarded
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -143,13 +144,12 @@ class Progress:
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
             line = f"{self._what}: {100 * partition // self._partitions} %, {many(keys, 'key')}"
-            click.echo(
-                f"\x1b[K{line}\r" if self._is_terminal else line, nl=not self._is_terminal, err=True
-            )
+            shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
+            click.echo(shown, unguarded(sys.stderr), nl=False)
 
     @staticmethod
     def say(line: str, *, err: bool = True) -> None:
         """Print a line in the place of the progress."""
         if sys.stderr.isatty():
-            click.echo("\x1b[K", nl=False, err=True)
+            click.echo("\x1b[K", unguarded(sys.stderr), nl=False)
         click.echo(line, err=err)

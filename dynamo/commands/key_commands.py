@@ -26,8 +26,8 @@ from dynamo.terminal import plain_console
 def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) -> None:
     """Print the value of a key.
 
-    Prints the value of KEY in BUCKET unchanged. If it expires, the time left goes to standard
-    error.
+    Prints the value of KEY in BUCKET: unchanged to a pipe or a file, and with control characters
+    escaped to a terminal. If it expires, the time left goes to standard error.
 
     If concurrent writes left siblings, prints all of them and the context that a write needs to
     replace them; the exit status is 3. If there is no value, it is 4.

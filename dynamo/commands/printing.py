@@ -27,8 +27,13 @@ def table_of(*columns: str) -> Table:
 
 
 def printable(text: str) -> str:
-    """A text with control characters and surrogates escaped, so that a terminal only shows it."""
+    """A text as one line or cell: all that is not printable is escaped."""
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
+
+
+def one_line(text: str) -> str:
+    """A user's text as one line, for scripts that read lines: as it is, or as a JSON string."""
+    return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
 
 
 def print_receipt(console: Console, receipt: Receipt) -> None:

@@ -14,6 +14,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
 from dynamo.client.mistakes import unknown_properties
+from dynamo.commands.printing import one_line
 from dynamo.core.buckets.property_rules import allowed_values
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
@@ -76,7 +77,7 @@ def check_names(properties: JsonObject) -> None:
 def print_properties(properties: Mapping[str, object]) -> None:
     """Print properties by name, one to a line."""
     for name, value in sorted(properties.items()):
-        click.echo(f"{name}: {json.dumps(value)}")
+        click.echo(f"{one_line(name)}: {json.dumps(value)}")
 
 
 def text_of(refused: Refused) -> str:

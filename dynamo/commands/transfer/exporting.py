@@ -11,8 +11,8 @@ from typing import IO, Final
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
-from dynamo.commands.ask import one_line
 from dynamo.commands.dump_requests import Progress
+from dynamo.commands.printing import one_line
 from dynamo.commands.transfer.retries import patiently
 from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.reports.wording import many

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.commands.ask import one_line
+from dynamo.commands.printing import one_line
 from dynamo.commands.transfer.importing import Done, Outcome
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError

@@ -1,0 +1,71 @@
+"""Keeps users' text from controlling a terminal.
+
+Names, content types, values and the messages that quote them may hold escape sequences, which
+could hide output, or write to the clipboard. So whatever a command writes to a terminal is escaped
+on its way. Pipes and files get the exact bytes.
+"""
+
+import codecs
+import io
+import re
+import sys
+from typing import Any, Final, TextIO
+
+_CONTROL: Final = re.compile(
+    r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n)"  # all but tabs and the ends of lines
+    r"|[\u202a-\u202e\u2066-\u2069]"  # these reverse the direction of what follows
+    r"|[\ud800-\udfff]"
+)
+
+
+def escaped(text: str) -> str:
+    r"""A text with its control characters written as in Python, such as `\x1b`."""
+    return _CONTROL.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def guard_terminal() -> None:
+    """Escape what goes to standard output and error from now on, where they are terminals."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is not None and stream.isatty() and not isinstance(stream, _Guarded):
+            setattr(sys, name, _Guarded(stream))
+
+
+def unguarded(stream: TextIO) -> TextIO:
+    """The terminal behind a standard stream, for a program's own control sequences."""
+    return stream.rich_proxied_file if isinstance(stream, _Guarded) else stream
+
+
+class _Guarded(io.TextIOWrapper):
+    """A terminal that only shows text, whether it is given text or bytes.
+
+    Attributes:
+        rich_proxied_file: the terminal itself. By this name `rich` finds it for its colours.
+    """
+
+    def __init__(self, terminal: TextIO) -> None:
+        escaping: Any = _Escaping(terminal)
+        super().__init__(escaping, terminal.encoding, "backslashreplace", write_through=True)
+        self.rich_proxied_file = terminal
+
+
+class _Escaping(io.BufferedIOBase):
+    def __init__(self, terminal: TextIO) -> None:
+        self.name = terminal.name
+        self._terminal = terminal
+        # Incremental, because a write may end within a character.
+        self._decoder = codecs.getincrementaldecoder(terminal.encoding)("backslashreplace")
+
+    def fileno(self) -> int:
+        return self._terminal.fileno()
+
+    def isatty(self) -> bool:
+        return True
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:  # noqa: ANN401  any buffer
+        self._terminal.write(escaped(self._decoder.decode(data)))
+        self._terminal.flush()
+        return len(data)

@@ -1,0 +1,83 @@
+"""A terminal only shows what users have stored, and a pipe gets it unchanged."""
+
+import asyncio
+import io
+import sys
+from contextlib import suppress
+
+import pytest
+
+from dynamo import Client
+from dynamo.cli import main
+from dynamo.commands.printing import table_of
+from dynamo.terminal import plain_console
+from dynamo.terminal_text import guard_terminal
+from tests.unit.http.nodes import running
+from tests.unit.http.talk import serving
+
+CONTROLS = "\x1b]0;title\x07\x9b2J\r\u202e"
+
+
+class Screen(io.BytesIO):
+    name = "screen"
+
+    def isatty(self):
+        return True
+
+
+def attached(patch, output):
+    for name in ("stdout", "stderr"):
+        patch.setattr(sys, name, io.TextIOWrapper(output, "utf-8", write_through=True))
+
+
+def printed(words, kind):
+    with pytest.MonkeyPatch.context() as patch:
+        attached(patch, output := kind())
+        with suppress(SystemExit):
+            main(words)
+        return output.getvalue()
+
+
+async def test_no_command_lets_a_name_or_a_value_control_the_terminal():
+    odd = f"odd{CONTROLS}"
+    async with running() as node, serving(node) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        async with Client([url]) as client:
+            bucket = client.bucket(odd)
+            properties = {odd: odd, "n_val": 1, "allow_mult": True}
+            await bucket.set_properties(properties, allow_unknown=True)
+            for key, body in ((odd, odd), ("twice", odd), ("twice", "other")):
+                await bucket.put(key, body.encode(), content_type="text/plain")
+
+        async def output(*words, kind=Screen):
+            return await asyncio.to_thread(printed, [*words, "--node", url], kind)
+
+        for words in (
+            ("get", odd, odd),
+            ("get", odd, "twice"),
+            ("get", odd, odd, "--type", odd),
+            ("keys", odd),
+            ("buckets",),
+            ("bucket", "show", odd),
+            ("bucket-type", "status", odd),
+            ("export", odd, "-", "--format", "csv"),
+        ):
+            shown = (await output(*words)).decode().replace("\r\n", "\n")
+            shown = shown.replace("\x1b[K", "")  # the commands' own, which erases their progress
+            assert "odd" in shown, words
+            assert not set(shown) & set("\x1b\x07\x9b\r\u202e"), words
+        assert await output("get", odd, odd, kind=io.BytesIO) == odd.encode()
+
+
+def test_text_stays_readable_and_tables_keep_their_own_styles(monkeypatch):
+    monkeypatch.setenv("TERM", "xterm")
+    attached(monkeypatch, screen := Screen())
+    guard_terminal()
+    for byte in "grün\t".encode() + b"\xff\n":
+        sys.stdout.buffer.write(bytes([byte]))
+    assert screen.getvalue().decode() == "grün\t\\xff\n"
+    table = table_of("name")
+    table.add_row(CONTROLS)
+    plain_console().print(table)
+    assert b"\x1b[1mname" in screen.getvalue()
+    assert b"\x1b]" not in screen.getvalue()
