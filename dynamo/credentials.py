@@ -5,28 +5,35 @@ A login comes from the first of these that is given:
 1. the arguments `user` and `password`, or `login_file`;
 2. the variables DYNAMO_USER and DYNAMO_PASSWORD, or DYNAMO_LOGIN_FILE.
 
-A login file has one line, `user:password`, and only its owner may read it.
+A login file has one line, `user:password`, and only its owner and its group may read it.
 """
 
 import base64
+import errno
 import ipaddress
+import json
 import os
+import re
 import socket
 import ssl
 import stat
+import warnings
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
 from dynamo.core.users.book import LOCAL_ADMIN
+from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.errors import ConfigError, NotReady
+from dynamo.private_files import write_whole
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
 LOGIN_FILE_VARIABLE: Final = "DYNAMO_LOGIN_FILE"
 CA_FILE_VARIABLE: Final = "DYNAMO_CA_FILE"
 
-_LOGIN_CHARS_MAX: Final = 4096
+_LOGIN_BYTES_MAX: Final = 4096
 
 File = str | os.PathLike[str]
 
@@ -83,7 +90,8 @@ def find_credentials(
     variable = os.environ.get
     if user is None and password is None and login_file is None:
         user, login_file = variable(USER_VARIABLE), variable(LOGIN_FILE_VARIABLE) or None
-        password = None if login_file else variable(PASSWORD_VARIABLE)
+        user = user and user.rstrip("\r\n")
+        password = None if login_file else _password_from_variable()
     if login_file is not None:
         if user or password:
             raise ConfigError(
@@ -91,9 +99,21 @@ def find_credentials(
             )
         user, password = read_login(login_file)
     elif user and password is None:
-        password = variable(PASSWORD_VARIABLE)
+        password = _password_from_variable()
     ca_file = ca_file or variable(CA_FILE_VARIABLE)
     return Credentials(_headers(user, password), _trusting(ca_file) if ca_file else None)
+
+
+def _password_from_variable() -> str | None:
+    """A secret that was made from a file often ends with a line feed."""
+    password = os.environ.get(PASSWORD_VARIABLE)
+    if password and password != (line := password.rstrip("\r\n")):
+        if line.startswith(GENERATED_PREFIX):
+            return line
+        # A chosen password may have been set with it.
+        said = f"{PASSWORD_VARIABLE} ends with a line feed, which is sent as part of the password"
+        warnings.warn(said, stacklevel=2)
+    return password
 
 
 def _headers(user: str | None, password: str | None) -> dict[str, str]:
@@ -117,29 +137,37 @@ def read_login(path: File) -> tuple[str, str]:
         NotReady: it is that of a node's `local-admin`, which the node has not written yet.
     """
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
+        with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            line = file.readline(_LOGIN_CHARS_MAX)
+            content = file.read(_LOGIN_BYTES_MAX)
+        # As for settings: some editors save a byte order mark or UTF-16.
+        line = re.split("[\r\n]", content.decode(json.detect_encoding(content)))[0]
+    except UnicodeDecodeError:  # its text would show the password
+        raise ConfigError(f"the login file {path} is not UTF-8 text; save it as UTF-8") from None
     except OSError as error:
         if isinstance(error, FileNotFoundError) and os.path.basename(path) == LOCAL_ADMIN:
             raise NotReady(f"there is no {path}: start its node on this machine") from error
         raise ConfigError(f"cannot read the login file {path}: {error.strerror}") from error
-    if os.name == "posix" and stat.S_ISREG(mode) and mode & 0o077:
-        raise ConfigError(f"others have access to the login file: run `chmod 600 {path}`")
-    user, _, password = line.removesuffix("\n").partition(":")
+    if os.name == "posix" and stat.S_ISREG(mode) and mode & (stat.S_IWGRP | stat.S_IRWXO):
+        raise ConfigError(
+            f"others have access to the login file: run `chmod 600 {path}`, or mount a Kubernetes"
+            " secret with defaultMode 0440"
+        )
+    user, _, password = line.partition(":")
     if not (user and password):
         raise ConfigError(f"the login file {path} must have one line, user:password")
     return user, password
 
 
-def write_login(path: File, user: str, password: str) -> None:
-    """Write a login file that does not exist yet.
+def write_login(path: File, user: str, password: str, *, may_replace: bool = False) -> None:
+    """Write a login file, in one step.
 
     Raises:
         OSError: it exists, or cannot be written.
     """
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        file.write(f"{user}:{password}\n")
+    if os.path.lexists(path) and not may_replace:
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+    write_whole(Path(path), f"{user}:{password}\n".encode())
 
 
 def _trusting(ca_file: File) -> ssl.SSLContext:

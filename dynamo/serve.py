@@ -20,6 +20,7 @@ from pathlib import Path
 
 from dynamo import advice, limits, variables
 from dynamo.api.api import Api
+from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
@@ -30,6 +31,7 @@ from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
 from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
 from dynamo.ports import require_free_ports, rpc_port
+from dynamo.private_files import is_exposed
 from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.wire import TcpWire
@@ -45,6 +47,7 @@ from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
 from dynamo.tls.certificates import Certificates, certificates_of
+from dynamo.tls.contexts import files_of
 
 log = logging.getLogger(__name__)
 
@@ -105,6 +108,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: Process | None = None) -> b
         gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
         _warn_of_settings(settings)
         _warn_of_network(directory.engine_path)
+        _warn_of_exposure(settings.node, directory.engine_path)
         require_whole(directory.engine_path)  # may take minutes; a signal ends it at once
         with (
             last_words(lambda: _report_unreadable(directory.engine_path, drain_log)),
@@ -144,6 +148,15 @@ def _warn_of_network(store: Path) -> None:
                 "the store lies on a network file system, which can damage it; use a local disk",
                 extra={"directory": store, "file_system": kind},
             )
+
+
+def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
+    if is_exposed(store):
+        remedy = f"chmod 700 {store.parent}"
+        log.warning("every account of this machine can read the data", extra={"remedy": remedy})
+    for key in filter(is_exposed, (files.key for files in files_of(config).values())):
+        remedy = f"chmod 600 {key}"
+        log.warning("every account of this machine can read a key", extra={"remedy": remedy})
 
 
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:

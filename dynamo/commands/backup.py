@@ -31,6 +31,7 @@ from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
+from dynamo.private_files import DIRECTORY_MODE, private
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,
@@ -68,7 +69,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         # A child has another process id.
         sys.exit(subprocess.call([sys.executable, "-m", "dynamo", "backup", *map(str, options)]))
     try:
-        copy.mkdir(exist_ok=True)
+        copy.mkdir(DIRECTORY_MODE, exist_ok=True)
         if os.listdir(copy):
             raise StorageError(f"{copy} is not empty; a backup needs a directory of its own")
     except OSError as error:
@@ -111,7 +112,7 @@ def _homes_in(source: Path) -> list[str]:
 
 def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compact: bool) -> None:
     for home in _homes_in(source):  # also those without data, because `dynamo up` counts them
-        (copy / home).mkdir()
+        (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
     in_doubt = {node: doubt_of(source / node / ENGINE) for node in _nodes_in(source)}
@@ -173,7 +174,8 @@ def _copy_nodes(
     with Progress(*columns, console=console, disable=not console.is_terminal) as bar:
         task = bar.add_task("", total=bytes_max)
         for node, store in stores.items():
-            (copy / node / ENGINE).mkdir(parents=True)
+            for directory in (*reversed((node / ENGINE).parents), node / ENGINE):
+                (copy / directory).mkdir(DIRECTORY_MODE, exist_ok=True)
             _write(copy / node / ENGINE / DATA_FILE, _with_progress(store.chunks(), bar, task))
             for name, content in store.log.items():
                 _write(copy / node / ENGINE / name, [content])
@@ -204,7 +206,7 @@ def _copy_files(source: Path, copy: Path, names: Iterable[str]) -> None:
 
 def _write(path: Path, chunks: Iterable[bytes]) -> None:
     """Create a file and flush it to disk."""
-    with path.open("xb") as file:
+    with open(path, "xb", opener=private) as file:
         file.writelines(chunks)
         file.flush()
         flush(file.fileno())

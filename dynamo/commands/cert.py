@@ -1,6 +1,6 @@
 """`dynamo cert`: makes and renews the certificates of a cluster."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -8,7 +8,7 @@ import click
 
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_id
 from dynamo.errors import ConfigError
-from dynamo.tls.authority import CA_KEY_FILE, Authority, host_name
+from dynamo.tls.authority import CA_KEY_FILE, Authority, flaw_of, host_name
 from dynamo.tls.names import CA_FILE
 
 
@@ -47,17 +47,42 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
         raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
     try:
         authority = Authority(directory, cluster, datetime.now(UTC))
-        for node, hosts in (wanted or {node: [] for node in authority.nodes()}).items():
+        issued = wanted or {node: [] for node in authority.nodes()}
+        for node, hosts in issued.items():
             named = hosts or authority.hosts_of(node)
             until = authority.issue(node, named, processes)
             click.echo(
                 f"{directory / node}: for {', '.join([*named, 'localhost'])}, until {until:%F}"
             )
+        _warn(authority, wanted)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error
+    click.echo("Copy each of these folders to its node, as its certs_dir.")
     if authority.is_new:
         click.echo(f"Give clients {directory / CA_FILE}.")
         click.echo(f"Keep {directory / CA_KEY_FILE} off the nodes: whoever has it can add a node.")
+    elif authority.replaced_until:
+        others = ", ".join(node for node in authority.nodes() if node not in issued)
+        click.echo(
+            f"The authority was renewed too. Give {f'{others} and ' if others else ''}all clients"
+            f" the new {directory / CA_FILE}: theirs expires on {authority.replaced_until:%F}."
+        )
+
+
+def _warn(authority: Authority, issued: Iterable[str]) -> None:
+    if flaw := flaw_of(authority.cluster):
+        click.echo(f"Warning: {flaw}; show them another with [node] http_cert.", err=True)
+    hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}
+    for node in issued:
+        others = [named for other, named in hosts.items() if other != node]
+        # What one other node has may be its own address.
+        if len(others) > 1 and (lacking := set.intersection(*others) - hosts[node]):
+            click.echo(
+                f"Warning: all other certificates are also for {', '.join(sorted(lacking))}. If"
+                f" clients reach {node} by that, as through a load balancer, run this again with"
+                f" {node}={','.join(sorted(hosts[node] | lacking))}",
+                err=True,
+            )
 
 
 def _node(given: str) -> tuple[str, list[str]]:

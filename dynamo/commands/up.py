@@ -26,8 +26,11 @@ from dynamo.core.ids import NodeId
 from dynamo.core.moves.report import MoveStatus
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
+from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import removed_in
+from dynamo.private_files import is_exposed
+from dynamo.storage.disk.directory import ENGINE
 
 REFRESH_S = 1.0
 
@@ -148,6 +151,8 @@ def _print_advice(cluster: LocalCluster, console: Console) -> None:
     sentences = (s for one in of_nodes for s in advice.about_settings(one.cluster, one.node))
     for sentence in dict.fromkeys(sentences):
         console.print(f"Warning: {sentence}")
+    if any(is_exposed(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes):
+        console.print(f"Warning: every account can read the data; run chmod 700 {cluster.data_dir}")
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:

@@ -26,6 +26,7 @@ import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
+from dynamo.private_files import DIRECTORY_MODE
 from dynamo.settings import replace_file
 
 MARKER: Final = "dynamo-up.json"
@@ -203,11 +204,11 @@ class ClusterDirectory:
         """
         directory = self.path / node_id
         with _as_startup_error(directory):
-            directory.mkdir(exist_ok=True)
+            directory.mkdir(DIRECTORY_MODE, exist_ok=True)
         return directory
 
     def _make(self) -> None:
-        self.path.mkdir(exist_ok=True)
+        self.path.mkdir(DIRECTORY_MODE, exist_ok=True)
         names = os.listdir(self.path)
         if names and MARKER not in names:
             raise StartupError(

@@ -23,6 +23,7 @@ from dynamo.core.users.book import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local_admin import local_address, local_url
+from dynamo.private_files import FILE_MODE
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
 
@@ -159,7 +160,7 @@ class NodeProcess:
 
     async def _spawn(self) -> asyncio.subprocess.Process:
         write(self._settings, self.settings_path)
-        log_fd = os.open(self.log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        log_fd = os.open(self.log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, FILE_MODE)
         try:
             return await asyncio.create_subprocess_exec(
                 *self._command,

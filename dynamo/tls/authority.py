@@ -8,7 +8,6 @@ certs/
 """
 
 import ipaddress
-import os
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -19,8 +18,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from dynamo.core.ids import process_id
+from dynamo.core.ids import is_node_id, process_id
 from dynamo.errors import ConfigError
+from dynamo.private_files import DIRECTORY_MODE, write_whole
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
 CA_KEY_FILE: Final = "ca.key"
@@ -32,6 +32,7 @@ CA_LIFE: Final = timedelta(days=3650)
 
 _GRACE: Final = timedelta(days=1)  # for clocks that are behind
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
+_PUBLIC_MODE: Final = 0o644
 _PEM: Final = serialization.Encoding.PEM
 
 
@@ -41,6 +42,7 @@ class Authority:
     Attributes:
         cluster: its name.
         is_new: the authority was made just now.
+        replaced_until: if its certificate was renewed just now, when the former one expires.
     """
 
     def __init__(self, directory: Path, cluster: str | None, now: datetime) -> None:
@@ -50,9 +52,9 @@ class Authority:
         self.is_new = not (directory / CA_FILE).exists()
         if self.is_new:
             self.cluster = _checked_cluster(cluster)
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
             if not (directory / CA_KEY_FILE).exists():
-                _write(directory / CA_KEY_FILE, _pem(_new_key()), mode=0o600)
+                write_whole(directory / CA_KEY_FILE, _pem(_new_key()))
         else:
             self._certificate = _read_certificate(directory / CA_FILE)
             self.cluster = _cluster_in(self._certificate, directory)
@@ -62,9 +64,12 @@ class Authority:
                 )
         self._key = _read_key(directory / CA_KEY_FILE)
         # With the same key and name, so nodes that have either certificate accept each other.
-        if self.is_new or self._certificate.not_valid_after_utc < now + NODE_LIFE:
+        self.replaced_until: datetime | None = None
+        if not self.is_new and self._certificate.not_valid_after_utc < now + NODE_LIFE:
+            self.replaced_until = self._certificate.not_valid_after_utc
+        if self.is_new or self.replaced_until:
             self._certificate = self._own_certificate()
-            _write(directory / CA_FILE, self._certificate.public_bytes(_PEM), mode=0o644)
+            write_whole(directory / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
 
     def nodes(self) -> list[str]:
         """The nodes that have a certificate here."""
@@ -111,9 +116,9 @@ class Authority:
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .sign(self._key, hashes.SHA256())
         )
-        home.mkdir(mode=0o700, exist_ok=True)
-        _write(home / CA_FILE, self._certificate.public_bytes(_PEM), mode=0o644)
-        _write(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM), mode=0o600)
+        home.mkdir(DIRECTORY_MODE, exist_ok=True)
+        write_whole(home / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
+        write_whole(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM))
         return certificate.not_valid_after_utc
 
     def _own_certificate(self) -> x509.Certificate:
@@ -179,7 +184,7 @@ def host_name(host: str) -> x509.GeneralName:
     except ValueError:
         pass
     try:
-        name = host.encode("idna").decode()
+        name = host.encode("idna").decode().removesuffix(".")  # clients compare without that dot
     except UnicodeError:
         name = ""
     if not name or not all(char.isalnum() or char in "-._*" for char in name):
@@ -188,9 +193,23 @@ def host_name(host: str) -> x509.GeneralName:
 
 
 def _checked_cluster(cluster: str | None) -> str:
-    if not cluster or len(cluster.encode("utf-8", "replace")) > 64 or not cluster.isprintable():
-        raise ConfigError("a new authority needs --cluster, the [cluster] name of up to 64 bytes")
+    if not cluster or not is_node_id(cluster):  # settings have one rule for both names
+        raise ConfigError(
+            "a new authority needs --cluster, the [cluster] name: 1 to 64 of a-z 0-9 . _ -"
+        )
+    if flaw := flaw_of(cluster):
+        raise ConfigError(f"{flaw}; give the cluster another [cluster] name")
     return cluster
+
+
+def flaw_of(cluster: str) -> str:
+    """Why the name of a cluster cannot be the host of a URI (RFC 5280, 4.2.1.6); "" if it can."""
+    if "" not in cluster.split("."):
+        return ""
+    return (
+        f"Go and Java cannot read certificates of the cluster {cluster!r}, because the name ends"
+        " with a dot or has two in a row"
+    )
 
 
 def _cluster_in(certificate: x509.Certificate, directory: Path) -> str:
@@ -226,14 +245,3 @@ def _read_certificate(path: Path) -> x509.Certificate:
         return x509.load_pem_x509_certificate(path.read_bytes())
     except ValueError as error:
         raise ConfigError(f"{path} is damaged: restore it, or remove it") from error
-
-
-def _write(path: Path, content: bytes, *, mode: int) -> None:
-    """Replace a file at once: a running node may be reading it."""
-    new = path.with_suffix(".new")
-    new.unlink(missing_ok=True)
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)

@@ -60,6 +60,7 @@ async def test_the_commands_that_a_secure_trial_prints_work_and_show_no_password
         assert await up.ends(signal.SIGTERM) == 0
     password = read_login(directory / "admin.login")[1]
     assert password not in up.said
+    assert not any(path.stat().st_mode & 0o077 for path in (directory, directory / "n1/log"))
     for file in [*directory.glob("n*/log"), *(tmp_path / "backup").rglob("*")]:
         if file.is_file():
             assert not re.search(b"PRIVATE KEY|dyn_[-\\w]{43}", file.read_bytes()), file

@@ -9,6 +9,7 @@ import base64
 import hashlib
 from typing import Final
 
+GENERATED_PREFIX: Final = "dyn_"
 GENERATED_BYTES: Final = 32
 SALT_BYTES: Final = 16
 
@@ -21,7 +22,7 @@ _CHOSEN: Final = b"s"
 
 def generated(drawn: bytes) -> str:
     """A password from `GENERATED_BYTES` secret random bytes, safe in a URL and a shell."""
-    return "dyn_" + base64.urlsafe_b64encode(drawn).decode().rstrip("=")
+    return GENERATED_PREFIX + base64.urlsafe_b64encode(drawn).decode().rstrip("=")
 
 
 def hash_generated(password: bytes) -> bytes:

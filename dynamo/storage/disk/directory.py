@@ -26,6 +26,7 @@ import lmdb
 from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
+from dynamo.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory, write_durably
 from dynamo.storage.disk.lineage import LineageFile
@@ -198,7 +199,7 @@ def _make_directory(path: Path) -> None:
     if path.is_dir():
         return
     _make_directory(path.parent)
-    path.mkdir(exist_ok=True)
+    path.mkdir(DIRECTORY_MODE, exist_ok=True)
     sync_directory(path.parent)
 
 

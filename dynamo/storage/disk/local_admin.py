@@ -18,6 +18,4 @@ def write_local_admin(directory: Path, password: str) -> None:
     Raises:
         OSError: it cannot be written.
     """
-    path = directory / LOCAL_ADMIN_FILE
-    path.unlink(missing_ok=True)  # an existing file would keep its mode
-    write_login(path, LOCAL_ADMIN, password)
+    write_login(directory / LOCAL_ADMIN_FILE, LOCAL_ADMIN, password, may_replace=True)

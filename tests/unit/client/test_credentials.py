@@ -1,11 +1,12 @@
 """Where a login comes from, where it may go, and what a refusal tells."""
 
 import base64
+import os
 
 import pytest
 
 from dynamo import Client, Denied, RateLimited, SyncClient
-from dynamo.credentials import find_credentials, write_login
+from dynamo.credentials import find_credentials, read_login, write_login
 from dynamo.errors import ConfigError
 from tests.unit.client.scripted import node, says
 
@@ -17,7 +18,7 @@ def _files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_login("good", "file", SECRET)
     write_login("shared", "file", SECRET)
-    (tmp_path / "shared").chmod(0o640)
+    (tmp_path / "shared").chmod(0o604)
     write_login("nameless", "", SECRET)
 
 
@@ -40,6 +41,41 @@ def test_arguments_come_before_the_environment(monkeypatch, variables, arguments
     sent = base64.b64encode(f"{user}:{SECRET}".encode()).decode()
     assert found.headers == ({"Authorization": f"Basic {sent}"} if user else {})
     assert sent not in repr(found)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_login_file_may_be_read_by_its_group_and_come_from_any_editor(tmp_path, encoding):
+    (tmp_path / "secret").write_bytes("app:pässword\r\n".encode(encoding))
+    (tmp_path / "secret").chmod(0o440)
+    assert read_login("secret") == ("app", "pässword")
+
+
+@pytest.mark.parametrize(("content", "mode"), [(b"app:p\xe4ss", 0o600), (b"app:pass", 0o660)])
+def test_a_login_file_that_is_no_text_or_that_its_group_can_change_is_refused(
+    tmp_path, content, mode
+):
+    (tmp_path / "secret").write_bytes(content)
+    (tmp_path / "secret").chmod(mode)
+    with pytest.raises(ConfigError):
+        read_login("secret")
+
+
+def test_a_login_file_appears_whole_and_replaces_none_by_accident(tmp_path, monkeypatch):
+    seen = []
+    monkeypatch.setattr(os, "fsync", lambda _: seen.append(read_login("good")))
+    with pytest.raises(FileExistsError):
+        write_login("good", "other", SECRET)
+    write_login("good", "new", SECRET, may_replace=True)
+    assert [*seen, read_login("good")] == [("file", SECRET), ("new", SECRET)]
+    assert sorted(os.listdir()) == ["good", "nameless", "shared"]
+
+
+def test_a_line_feed_after_the_password_in_the_variable_is_dropped_or_named(monkeypatch):
+    monkeypatch.setenv("DYNAMO_PASSWORD", "dyn_generated\n")
+    assert find_credentials("app") == find_credentials("app", "dyn_generated")
+    monkeypatch.setenv("DYNAMO_PASSWORD", "chosen\n")
+    with pytest.warns(UserWarning, match="line feed"):
+        assert find_credentials("app") == find_credentials("app", "chosen\n")
 
 
 @pytest.mark.parametrize("kind", [Client, SyncClient])

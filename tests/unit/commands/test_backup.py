@@ -52,6 +52,21 @@ async def test_the_copy_of_a_node_is_a_data_directory_of_that_node(
     directory.close()
 
 
+def test_new_directories_and_backups_are_private_and_old_ones_keep_their_mode(tmp_path, node):
+    (tmp_path / "mounted").mkdir()
+    (tmp_path / "mounted").chmod(0o755)
+    before = os.umask(0)
+    try:
+        opened(tmp_path / "new/data").close()
+        opened(tmp_path / "mounted").close()
+        assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0
+    finally:
+        os.umask(before)
+    made = ["new", "new/data", "mounted/engine", "copy", *(tmp_path / "copy").rglob("*")]
+    assert [name for name in made if (tmp_path / name).stat().st_mode & 0o077] == []
+    assert (tmp_path / "mounted").stat().st_mode & 0o777 == 0o755
+
+
 def test_a_directory_that_holds_something_is_left_alone(tmp_path: Path, node: Path) -> None:
     (tmp_path / "copy").mkdir()
     (tmp_path / "copy" / "letters").write_text("dear")

@@ -1,7 +1,7 @@
 """Only a node with its own certificate of the cluster's authority is talked to."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 
 import pytest
@@ -45,36 +45,59 @@ async def listening(certificates, *, requires_tls=True):
         await server.close()
 
 
-async def put(address, certificates):
+async def put(address, certificates, request=PUT):
     wire = TcpWire(certificates, dials_tls=certificates is not None)
     async with peering({N2: address}, replace(identity(N1), gate=GATE), wire=wire) as peers:
-        return await peers.call(N2, PUT, 5.0)
+        return await peers.call(N2, request, 5.0)
 
 
-@pytest.mark.parametrize("with_tls", [False, True])
-async def test_a_port_takes_both_kinds_until_it_requires_tls_which_hides_values(tmp_path, with_tls):
-    captured, relays = bytearray(), []
+@asynccontextmanager
+async def tapped(address, passed):
+    """The address of a relay, which sends on what `passed` makes of each piece."""
+    relays = []
 
     async def copy(reader, writer):
-        while data := await reader.read(65536):
-            captured.extend(data)
-            writer.write(data)
-        writer.close()
+        with closing(writer):
+            while data := await reader.read(65536):
+                writer.write(passed(data))
 
     async def relay(reader, writer):
         relays.append(asyncio.current_task())
         from_there, there = await asyncio.open_connection(*address)
         await asyncio.gather(copy(reader, there), copy(from_there, writer), return_exceptions=True)
-        there.close(), writer.close()
 
+    async with await asyncio.start_server(relay, "127.0.0.1") as tap:
+        yield Address(*tap.sockets[0].getsockname())
+        await asyncio.wait(relays)
+
+
+@pytest.mark.parametrize("with_tls", [False, True])
+async def test_a_port_takes_both_kinds_until_it_requires_tls_which_hides_values(tmp_path, with_tls):
+    captured = bytearray()
+    mine = loaded(issued(tmp_path, "n1")) if with_tls else None
     async with (
         listening(loaded(issued(tmp_path, "n2")), requires_tls=False) as (_, address),
-        await asyncio.start_server(relay, "127.0.0.1") as tap,
+        tapped(address, lambda data: captured.extend(data) or data) as tap,
     ):
-        mine = loaded(issued(tmp_path, "n1")) if with_tls else None
-        assert await put(Address(*tap.sockets[0].getsockname()), mine) == Done()
-        await asyncio.wait(relays)
+        assert await put(tap, mine) == Done()
     assert (PUT.state in captured) != with_tls
+
+
+async def test_a_request_that_is_changed_on_its_way_is_not_handled(tmp_path):
+    def changed_after_the_handshake(data):
+        is_request = server.instances.nodes() and len(data) > len(large.state)
+        return data[:5000] + bytes([data[5000] ^ 1]) + data[5001:] if is_request else data
+
+    large = ReplicaPut(b"k", bytes(8000), "")
+    async with (
+        listening(loaded(issued(tmp_path, "n2"))) as (server, address),
+        tapped(address, changed_after_the_handshake) as tap,
+    ):
+        mine = loaded(issued(tmp_path, "n1"))
+        assert await put(tap, mine) == Done()
+        with pytest.raises(PeerError):
+            await put(tap, mine, large)
+        assert server.requests_in == 1
 
 
 @pytest.mark.parametrize("who", ["no certificate", "another authority", "another node"])

@@ -43,6 +43,9 @@ def test_the_command_makes_private_keys_and_renews_with_the_same_hosts(tmp_path)
     ("line", "cause"),
     [
         ("new n1", "--cluster"),
+        ("new --cluster shop. n1", "Java"),
+        ("new --cluster a..b n1", "Java"),
+        ("new --cluster Shop n1", "a-z"),
         ("new --cluster c", "name the nodes"),
         ("new --cluster c ../n1", "name of a node"),
         ("new --cluster c n1=host:8098", "port"),
@@ -112,6 +115,19 @@ def test_an_authority_near_its_end_is_renewed_and_still_accepts_what_it_issued(t
     assert named(loaded(folder).figures())["certificate_expires_seconds"] > 799 * 86400
     (folder / "ca.pem").write_bytes(old_authority)
     assert named(loaded(folder).figures())["certificate_expires_seconds"] < 101 * 86400
+
+
+def test_the_command_says_who_needs_the_certificate_of_a_renewed_authority(tmp_path):
+    issued(tmp_path, "n2", days_ago=CA_LIFE.days - 10)
+    said = create(tmp_path, "n1").stdout
+    assert all(word in said for word in ("n2", "clients", str(tmp_path / "ca.pem")))
+    assert "ca.pem" not in create(tmp_path).stdout
+
+
+def test_the_command_warns_of_an_address_that_only_the_new_node_lacks(tmp_path):
+    assert not create(tmp_path, "--cluster", "c", "n1=10.0.0.1,db", "n2=10.0.0.2,db").stderr
+    assert "n3=10.0.0.3,db" in create(tmp_path, "n3=10.0.0.3").stderr
+    assert not create(tmp_path, "n3=10.0.0.3,db.").stderr
 
 
 def days_left(certificates):

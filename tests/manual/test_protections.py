@@ -1,0 +1,57 @@
+"""Each "cannot" in the table of docs/security.md names the tests that show it."""
+
+import re
+from pathlib import Path
+
+TESTS = Path(__file__).parent.parent
+HTTP, RESP = "unit/http/test_logins.py", "unit/resp/test_logins.py"
+TLS, TRIAL = "unit/rpc/test_tls.py", "cluster/test_security.py"
+
+_UNPROVEN = [
+    (TLS, "a_dialler_that_cannot_prove_its_name_is_refused"),
+    (TLS, "a_listener_that_cannot_prove_its_name_is_sent_nothing"),
+]
+_NO_SECRET_IN_BACKUP = (TRIAL, "the_commands_that_a_secure_trial_prints_work_and_show_no_password")
+_NO_OTHER_LOGIN = (HTTP, "neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in")
+
+SHOWN_BY = {
+    "read, write or list without a grant": [
+        (HTTP, "each_route_takes_exactly_the_grants_that_it_names"),
+        (RESP, "each_command_takes_exactly_the_grants_that_it_names"),
+    ],
+    "read a password": [
+        (HTTP, "other_machines_need_tls"),
+        (HTTP, "no_secret_is_logged_or_shown_again"),
+        ("unit/client/test_credentials.py", "a_mistake_is_named_before_anything_is_sent"),
+    ],
+    "lock out a generated password": [(HTTP, "guesses_do_not_lock_out_a_generated_password")],
+    "read or change traffic": [
+        (TLS, "a_port_takes_both_kinds_until_it_requires_tls_which_hides_values"),
+        (TLS, "a_request_that_is_changed_on_its_way_is_not_handled"),
+    ],
+    "pose as a node": _UNPROVEN,
+    "control the terminal of someone who runs a command": [
+        ("unit/commands/test_terminal.py", "no_command_lets_a_name_or_a_value_control")
+    ],
+    "read the data or a backup": [
+        ("unit/commands/test_backup.py", "new_directories_and_backups_are_private")
+    ],
+    "log in": [_NO_SECRET_IN_BACKUP, _NO_OTHER_LOGIN],
+    "join as a node": [_NO_SECRET_IN_BACKUP, *_UNPROVEN],
+    "pose as another node": _UNPROVEN,
+    "read or write as a node": [
+        ("unit/rpc/test_handshake.py", "only_the_first_release_may_leave_out_its_standing"),
+        ("simulation/test_removal.py", "a_removed_node_that_has_not_heard_of_it_cannot_write_or"),
+    ],
+    "log in without a password": [_NO_OTHER_LOGIN],
+}
+
+
+def test_each_protection_in_the_manual_has_its_tests():
+    page = (TESTS.parent / "docs/security.md").read_text()
+    table = page.partition("| who | cannot | can |")[2].partition("\n\n")[0]
+    cells = re.findall(r"^\| .*? \| (.*?) \|", table, re.MULTILINE)
+    assert {claim for cell in cells for claim in cell.split("; ")} == SHOWN_BY.keys()
+    for tests in SHOWN_BY.values():
+        for file, name in tests:
+            assert f"def test_{name}" in (TESTS / file).read_text(), (file, name)
