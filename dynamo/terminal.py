@@ -1,11 +1,12 @@
 """The console that commands print their results to."""
 
+import sys
 from typing import Any, Final
 
 from rich.console import Console
 from rich.text import Text
 
-from dynamo.terminal_text import escaped
+from dynamo.terminal_text import escaped, unguarded
 
 _COLUMNS_MAX: Final = 100_000
 
@@ -26,6 +27,7 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
             cells short, and an address or a number with it.
     """
     return _Escaping(
+        file=unguarded(sys.stderr if stderr else sys.stdout),
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,
         markup=False,

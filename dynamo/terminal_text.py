@@ -33,20 +33,16 @@ def guard_terminal() -> None:
 
 def unguarded(stream: TextIO) -> TextIO:
     """The terminal behind a standard stream, for a program's own control sequences."""
-    return stream.rich_proxied_file if isinstance(stream, _Guarded) else stream
+    return stream.terminal if isinstance(stream, _Guarded) else stream
 
 
 class _Guarded(io.TextIOWrapper):
-    """A terminal that only shows text, whether it is given text or bytes.
-
-    Attributes:
-        rich_proxied_file: the terminal itself. By this name `rich` finds it for its colours.
-    """
+    """A terminal that only shows text, whether it is given text or bytes."""
 
     def __init__(self, terminal: TextIO) -> None:
         escaping: Any = _Escaping(terminal)
         super().__init__(escaping, terminal.encoding, "backslashreplace", write_through=True)
-        self.rich_proxied_file = terminal
+        self.terminal = terminal
 
 
 class _Escaping(io.BufferedIOBase):

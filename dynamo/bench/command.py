@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import IO, TypeVar
 
 import click
-from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
 from dynamo.bench.options import (
@@ -260,7 +259,7 @@ def _result_file(path: Path | None) -> Iterator[IO[str] | None]:
 @contextmanager
 def _display() -> Iterator[Callable[[str, float, int], None]]:
     """Show a progress bar if standard error is a terminal."""
-    console = Console(stderr=True)
+    console = plain_console(stderr=True, fitted=True)
     columns = (
         TextColumn("{task.description:<8}"),
         BarColumn(),

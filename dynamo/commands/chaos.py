@@ -1,6 +1,10 @@
 """`dynamo chaos`: the lab, for installations that offer only the command `dynamo`."""
 
+import sys
+
 import click
+
+from dynamo.terminal_text import unguarded
 
 
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
@@ -9,4 +13,6 @@ def chaos(arguments: tuple[str, ...]) -> None:
     """Break a test cluster on this machine, and check its promises."""
     from chaos.__main__ import run
 
+    # The lab prints in colours, and cleans what it quotes.
+    sys.stdout, sys.stderr = unguarded(sys.stdout), unguarded(sys.stderr)
     run(arguments, prog_name="dynamo chaos")

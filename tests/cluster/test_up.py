@@ -173,6 +173,7 @@ async def test_a_terminal_shows_a_table(tmp_path: Path) -> None:
         return re.search(r"others say.*n2 .*serving.*up: 1 of 1", seen, re.DOTALL) is not None
 
     await eventually(table_is_there, within_s=60, what=f"a table in {seen!r}")
+    assert "\\x1b" not in seen  # its own colours are not escaped
     process.send_signal(signal.SIGINT)
     async with asyncio.timeout(60):
         assert await process.wait() == 0

@@ -168,7 +168,7 @@ def _replacing(body: bytes, revision: Revision) -> BucketChanges:
 def _unpacked(body: bytes) -> BucketChanges:
     decode = msgspec.msgpack.decode
     reset, *since = decode(body, type=list[msgspec.Raw])
-    settings = {}
+    settings: dict[bytes, Setting] = {}
     for part in since:
         number, by, given = decode(part, type=tuple[int, str, dict[bytes, bytes]])
         revision = _revision(number, by)

@@ -138,8 +138,9 @@ def decode_member(fact: Fact) -> MemberRecord:
         raise CodecError(f"not a member record: {error}") from error
     if not is_node_id(node_id) or fact.version != _version(body.incarnation, body.state):
         raise CodecError(f"a member record of {node_id!r} has a wrong name or version")
-    addresses = {"rpc": Address(*body.rpc), "http": Address(*body.http)}
-    return MemberRecord(node_id=NodeId(node_id), **msgspec.structs.asdict(body) | addresses)
+    fields = msgspec.structs.asdict(body)
+    fields.update(node_id=node_id, rpc=Address(*body.rpc), http=Address(*body.http))
+    return MemberRecord(**fields)
 
 
 class Membership:
