@@ -29,7 +29,7 @@ CASES = {
     "bucket": lambda: (decode_changes, Fact(b"pb", Revision(1, "n1").encode(), announced(100_000))),
     "placement": lambda: (
         decode_placement,
-        PLACEMENT._replace(body=msgpack.packb([[], [[0]] * MANY])),
+        PLACEMENT._replace(body=msgpack.packb([[], [[0]] * MANY, {}, [], [], [], 0])),
     ),
     "progress": lambda: (decode_progress, msgpack.packb({"copied": [*range(MANY)]})),
 }
