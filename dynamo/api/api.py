@@ -113,6 +113,11 @@ class Api:
         """The epoch of the node's placement."""
         return self._node.view.ring.epoch
 
+    @property
+    def level(self) -> int:
+        """The cluster's level, as the node knows it."""
+        return self._node.view.level
+
     def wall_ms(self) -> int:
         """The node's wall clock."""
         return self._node.wall_ms()

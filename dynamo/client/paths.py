@@ -53,7 +53,7 @@ def bucket_path(bucket: Bucket) -> str:
     return f"{type_path(bucket.bucket_type)}/buckets/{_quoted(bucket.bucket)}"
 
 
-def key_path(key: Key, resource: Literal["keys", "datatypes", "counters"] = "keys") -> str:
+def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis"] = "keys") -> str:
     """The path of an object, or of the data type that it holds.
 
     Raises:

@@ -17,6 +17,7 @@ from dynamo.client.requests import Request
 from dynamo.core.dumps.contents import Selection, decode, encode
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import many
+from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.terminal_text import unguarded
 
@@ -74,8 +75,8 @@ def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None
 class DumpClient(Client):
     """Makes requests that only commands make, such as those of `api/dumps.py`."""
 
-    def __init__(self, urls: Sequence[str]) -> None:
-        super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **credentials())
+    def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
+        super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credentials()))
 
     async def ask(self, request: Request, feature: str, timeout_s: float | None = None) -> Answer:
         """The answer of the first node that gives one. Raises `Unsupported` if it is too old."""

@@ -20,6 +20,22 @@ _CONVERTED: Final = re.compile(
     re.VERBOSE | re.IGNORECASE,
 )
 
+_FORMULA: Final = r"[=+\-@\uff1d\uff0b\uff0d\uff20]"
+_HIDDEN: Final = re.compile(rf'([,;|\t\n][ "]*)({_FORMULA})')
+
+
+def hides_formula(text: str, separator: str) -> bool:
+    """Whether a formula begins within the text, for a reader that splits at another separator.
+
+    Quotes count only at the start of a cell, so for that reader they hold nothing together.
+    """
+    return any(found[1][0] != separator for found in _HIDDEN.finditer(text))
+
+
+def without_formulas(json: str) -> str:
+    """The same JSON, which has no negative number, with the start of each such formula escaped."""
+    return _HIDDEN.sub(lambda found: f"{found[1]}\\u{ord(found[2]):04x}", json)
+
 
 def guarded(text: str) -> str:
     """The cell for a text."""

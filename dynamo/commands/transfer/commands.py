@@ -3,8 +3,8 @@
 import codecs
 import io
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime
+import time
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -12,24 +12,26 @@ from typing import Final
 import click
 
 from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
-from dynamo.client.errors import Denied
-from dynamo.client.paths import Quorum
-from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.client.paths import Quorum, name_bytes
+from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import write_options
 from dynamo.commands.dump_requests import Progress, retry_option
 from dynamo.commands.key_options import examples
 from dynamo.commands.output_files import is_stream
-from dynamo.commands.transfer.exporting import list_into, read_listed
+from dynamo.commands.transfer.destination import Destination
+from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_listed
 from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
 from dynamo.commands.transfer.importing import Done, Importer
 from dynamo.commands.transfer.json_lines import line_of
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import Entry, Layout, Record, records_of
+from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.summary import Summary
 from dynamo.commands.transfer.tables import header_row, row_of
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import many
-from dynamo.errors import BadRequest
 
 _REQUEST_S: Final = 60.0
 _PIPE_STEP: Final = 100_000
@@ -61,9 +63,15 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 )
 @asks_nodes
 @options.bucket_type
-@click.option("--key", metavar="FIELD", help="Store each record as JSON, under this field of it.")
+@click.option(
+    "--key", metavar="FIELD", help="Store each record as JSON, under this field or path a.b of it."
+)
 @click.option("--value", metavar="FIELD", help="With --key: store only this field.")
 @click.option("--replace", is_flag=True, help="Overwrite keys that have a value, or siblings.")
+@click.option("--columns", metavar="NAME,NAME", help="Of a CSV file that has no header.")
+@click.option(
+    "--objects", is_flag=True, help="In a Redis database, store plain objects, which GET refuses."
+)
 @_format("by its first line")
 @click.option("--encoding", callback=_encoding, help="Of a file that is not UTF-8 or UTF-16.")
 @options.ttl
@@ -81,6 +89,8 @@ def import_(
     key: str | None,
     value: str | None,
     replace: bool,
+    columns: str | None,
+    objects: bool,
     form: str | None,
     encoding: str | None,
     ttl_s: float | None,
@@ -95,32 +105,42 @@ def import_(
     them. For any other records, name the key's field or column with --key.
 
     Keys that have a value in BUCKET are skipped and counted, so an import can be run again. A file
-    is checked before anything is stored; a pipe is stored up to its first wrong line.
+    is checked before anything is stored; a pipe is stored up to its first wrong line. With --type
+    redis, BUCKET is a database from 0 to 15, and gets strings, hashes and sets for Redis clients.
     """
     if value is not None and key is None:
         raise click.UsageError("--value needs --key")
+    if columns is not None and (form == "jsonl" or not columns.strip(", ")):
+        raise click.UsageError("--columns names the columns of a CSV file, such as id,name")
     layout = None if key is None else Layout(key, value)
     read = partial(
         read_entries,
-        form=form or _FORMATS.get(path.suffix.lower()),
+        form="csv" if columns else form or _FORMATS.get(path.suffix.lower()),
         encoding=encoding,
         layout=layout,
+        columns=[one.strip() for one in columns.split(",")] if columns else None,
     )
     with errors_of(path), opened(path) as file, _client(urls) as client:
         bucket = client.bucket(name, bucket_type=bucket_type)
-        storable = _check_for(bucket)
+        requests = Requests(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
+        destination = Destination(bucket, requests, as_objects=objects)
+        storable = destination.storable
         total = None
         if file.seekable():
             start, size_bytes = file.tell(), file.seek(0, io.SEEK_END)
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
-        importer = Importer(bucket, write_options(w, ttl_s), replaces=replace, retry_s=retry_s)
-        _import(importer, storable(read(file, Progress.say)), total)
+        writes = write_options(w, ttl_s)
+        importer = Importer(bucket, requests, writes, replaces=replace, retry_s=retry_s)
+        summary = Summary(destination.ttl_s if ttl_s is None else 0)
+        _import(importer, storable(read(file, Progress.say)), summary, total)
 
 
-def _import(importer: Importer, entries: Iterable[Entry], total: int | None) -> None:
-    summary, progress = Summary(), Progress("importing", total or 1)
+def _import(
+    importer: Importer, entries: Iterable[Entry], summary: Summary, total: int | None
+) -> None:
+    progress = Progress("importing", total or 1)
 
     def tell(page: list[Done]) -> bool:
         before = summary.total
@@ -150,29 +170,6 @@ def _checked(entries: Iterable[Entry], file: io.BufferedReader, size_bytes: int)
         error.add_note("Nothing was imported.")
         raise
     return count
-
-
-def _check_for(bucket: SyncBucketClient) -> Callable[[Iterable[Entry]], Iterator[Entry]]:
-    """A filter that raises at an entry which the bucket would not keep whole."""
-    try:
-        properties = bucket.properties()
-    except Denied as error:
-        if error.status != 403:
-            raise
-        properties, no_siblings = {}, f"the bucket's properties cannot be read ({error})"
-    else:
-        no_siblings = "the bucket would keep only one: it needs allow_mult, and no last_write_wins"
-    if properties.get("datatype"):
-        raise BadRequest("this bucket holds data types: use `dynamo dump` and `dynamo restore`")
-    keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
-
-    def storable(entries: Iterable[Entry]) -> Iterator[Entry]:
-        for entry in entries:
-            if len(entry.siblings) > 1 and not keeps_siblings:
-                raise BadLine(entry.line, f"its key has siblings, and {no_siblings}")
-            yield entry
-
-    return storable
 
 
 @click.command(
@@ -226,9 +223,11 @@ def export(
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
         progress = Progress("exporting", list_into(spool, bucket))
+        database = _database(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
+        records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
         file.write(head)
-        for key, found in read_listed(spool, bucket, retry_s):
-            file.writelines(map(render, records_of(key, found, datetime.now(UTC))))
+        for key, found in read_listed(spool, bucket, database, retry_s):
+            file.writelines(map(render, records(key, found, time.time())))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
             progress.at(keys, keys)
@@ -237,6 +236,15 @@ def export(
         Progress.say(
             f"{many(conflicts, 'key has', 'keys have')} siblings, each in a record of its own"
         )
+
+
+def _database(urls: list[str], bucket: Bucket) -> Requests | None:
+    """The requests for a bucket of Redis clients; None for any other."""
+    if bucket.bucket_type != REDIS_TYPE:
+        return None
+    requests = Requests(urls, bucket)
+    limits = requests.limits()
+    return requests if limits is None or limits.is_redis_database else None
 
 
 def _client(urls: list[str]) -> SyncClient:

@@ -4,21 +4,28 @@ Both ask only primaries. Stand-ins would answer too, but lack what was written b
 """
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import IO, Final
+from typing import IO, Final, TypeVar
 
+from dynamo.client.errors import Denied
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import Progress
 from dynamo.commands.printing import one_line
+from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
+from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import patiently
 from dynamo.core.bulk import KEYS_MAX
+from dynamo.core.lifetimes import lifetime_of
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
 
 LISTING_S: Final = 3600.0
+_EXACT_KEYS_MAX: Final = 32  # held at once, and each may be large
+
+_T = TypeVar("_T")
 
 
 def list_into(spool: IO[bytes], bucket: SyncBucketClient) -> int:
@@ -33,19 +40,51 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient) -> int:
     return count
 
 
+def may_have_ttl(bucket: SyncBucketClient) -> bool:
+    """Whether values expire by a property of the bucket; True if that may not be read."""
+    try:
+        return bool(lifetime_of(bucket.properties()).ttl_s)
+    except Denied:
+        return True
+
+
 def read_listed(
-    spool: IO[bytes], bucket: SyncBucketClient, retry_s: float
+    spool: IO[bytes], bucket: SyncBucketClient, database: Requests | None, retry_s: float
 ) -> Iterator[tuple[bytes, Found]]:
-    """Read the keys of `list_into`.
+    """Read the keys of `list_into`. `database` is for a bucket of Redis clients.
 
     Raises:
         DynamoError: one cannot be read.
     """
     while keys := [bytes.fromhex(line.decode()) for line in itertools.islice(spool, KEYS_MAX)]:
-        for key, found in patiently(partial(bucket.get_each, sloppy_quorum=False), keys, retry_s):
-            if isinstance(found, DynamoError):
-                found.add_note(
-                    f"The key {one_line(key.decode(errors='surrogateescape'))} cannot be read."
-                )
-                raise found
-            yield key, found
+        inexact = []
+        for key, found in _all(partial(bucket.get_each, sloppy_quorum=False), keys, retry_s):
+            if database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
+                inexact.append(key)
+            else:
+                yield key, found
+        while database and (some := inexact[:_EXACT_KEYS_MAX]):
+            del inexact[:_EXACT_KEYS_MAX]
+            for key, held in _all(database.read, some, retry_s):
+                if held is None:  # deleted since, or a plain object
+                    yield key, bucket.get(key, sloppy_quorum=False)
+                else:
+                    ttl_s = None if held.left_ms is None else held.left_ms / 1000
+                    yield (
+                        key,
+                        Found(siblings=(as_value(held.value),), context=None, ttls_s=(ttl_s,)),
+                    )
+
+
+def _all(
+    read: Callable[[Sequence[bytes]], Iterable[tuple[bytes, _T | DynamoError]]],
+    keys: Sequence[bytes],
+    retry_s: float,
+) -> Iterator[tuple[bytes, _T]]:
+    for key, found in patiently(read, keys, retry_s):
+        if isinstance(found, DynamoError):
+            found.add_note(
+                f"The key {one_line(key.decode(errors='surrogateescape'))} cannot be read."
+            )
+            raise found
+        yield key, found

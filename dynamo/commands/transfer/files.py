@@ -25,6 +25,7 @@ def read_entries(
     form: str | None,
     encoding: str | None,
     layout: Layout | None,
+    columns: list[str] | None = None,
 ) -> Iterator[Entry]:
     """The entries of a file in this format; if None, in the one that its first line suggests.
 
@@ -37,7 +38,7 @@ def read_entries(
     again = itertools.chain([first], lines)
     if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
         return entries_of(read_json_lines(again, layout))
-    return entries_of(read_table(again, layout, note))
+    return entries_of(read_table(again, layout, columns, note))
 
 
 @contextlib.contextmanager

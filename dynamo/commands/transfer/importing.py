@@ -2,6 +2,8 @@
 
 So an import replaces only what it has seen, and a write at the same time becomes a sibling. Pages
 overlap in time unless they share a key, which makes the lines of one key take effect in order.
+
+Keys of Redis clients have no contexts. Each is one update, which replaces the key or only fills it.
 """
 
 import enum
@@ -10,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from dynamo.client.bulk.writes import Put
 from dynamo.client.options import PutOptions
@@ -18,9 +20,14 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
 from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import each_of, patiently
 from dynamo.core.codec import encode_context
+from dynamo.core.datatypes.as_objects import as_texts, to_json
+from dynamo.core.datatypes.content import Shown
+from dynamo.core.expiry import NEVER_MS
 from dynamo.core.lifetimes import TTL_S_MIN
+from dynamo.core.transfers import RedisWrite
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 
@@ -50,11 +57,20 @@ class Importer:
     """Imports into one bucket."""
 
     def __init__(
-        self, bucket: SyncBucketClient, options: PutOptions, *, replaces: bool, retry_s: float
+        self,
+        bucket: SyncBucketClient,
+        requests: Requests,
+        options: PutOptions,
+        *,
+        replaces: bool,
+        retry_s: float,
     ) -> None:
         # Stand-ins alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
         self._put = each_of(partial(bucket.put_many, **options))
+        # A bucket's jitter would move an instant.
+        self._put_exactly = each_of(partial(bucket.put_many, **options | PutOptions(ttl_jitter=0)))
+        self._requests, self._options = requests, options
         self._delete = each_of(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
@@ -83,6 +99,8 @@ class Importer:
     def _store(self, page: dict[bytes, Entry]) -> list[Done]:
         outcomes: dict[bytes, Outcome | DynamoError] = {}
         puts: list[tuple[int, Put]] = []
+        exact_puts: list[tuple[int, Put]] = []
+        for_redis: list[bytes] = []
         deletes: list[tuple[bytes, Context]] = []
         for key, found in patiently(self._get, [*page], self._retry_s):
             if isinstance(found, DynamoError):
@@ -96,19 +114,37 @@ class Importer:
             for turn, sibling in enumerate(siblings):  # one context for all keeps them concurrent
                 if sibling.value.deleted:
                     deletes.append((key, found.context or _NOTHING_SEEN))
+                elif sibling.redis is not None:
+                    for_redis.append(key)
                 else:
                     put = Put(key, sibling.value, found.context, _ttl_s(sibling, now_s))
-                    puts.append((turn, put))
-        # A request takes a key only once, so the first siblings of all keys go first.
-        puts.sort(key=lambda one: one[0])
-        for put, error in patiently(self._put, [put for _, put in puts], self._retry_s):
-            if isinstance(error, DynamoError):
-                outcomes[name_bytes(put.key)] = error
+                    (puts if sibling.expires_at_s is None else exact_puts).append((turn, put))
+        for request, some in ((self._put, puts), (self._put_exactly, exact_puts)):
+            # A request takes a key only once, so the first siblings of all keys go first.
+            some.sort(key=lambda one: one[0])
+            for put, error in patiently(request, [put for _, put in some], self._retry_s):
+                if isinstance(error, DynamoError):
+                    outcomes[name_bytes(put.key)] = error
+        store = partial(
+            self._requests.store,
+            given=lambda key: self._write_of(page[key].siblings[0]),
+            w=self._options.get("w"),
+        )
+        for key, stored in patiently(store, for_redis, self._retry_s):
+            if stored is not True:
+                outcomes[key] = stored or Outcome.KEPT
         deletes = [one for one in deletes if isinstance(outcomes[one[0]], Outcome)]
         for (key, _), error in patiently(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error
         return [(entry, outcomes[key]) for key, entry in page.items()]
+
+    def _write_of(self, sibling: Sibling) -> RedisWrite:
+        assert sibling.redis is not None
+        ttl_s = _ttl_s(sibling, time.time())
+        ttl_s = self._options.get("ttl_s") if ttl_s is None else ttl_s
+        left_ms = min(round(ttl_s * 1000), NEVER_MS) if ttl_s else None
+        return RedisWrite(sibling.redis, left_ms, self._replaces)
 
     def _outcome(self, siblings: Sequence[Sibling], found: Found) -> Outcome:
         if all(sibling.value.deleted for sibling in siblings):
@@ -117,7 +153,7 @@ class Importer:
             return Outcome.NEW
         if self._replaces:
             return Outcome.REPLACED if len(found.siblings) == 1 else Outcome.RESOLVED
-        is_equal = _bodies(found.siblings) == _bodies(sibling.value for sibling in siblings)
+        is_equal = _bodies(found.siblings) == _bodies(map(_as_read, siblings))
         return Outcome.EQUAL if is_equal else Outcome.KEPT
 
 
@@ -138,6 +174,13 @@ def _pages(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
     yield page
 
 
+def _as_read(sibling: Sibling) -> Value:
+    """The value as a read would show it."""
+    if sibling.redis is None or isinstance(sibling.redis, bytes):
+        return sibling.value
+    return Value(body=to_json(as_texts(cast("Shown", sibling.redis))))
+
+
 def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:
     return Counter(None if value.deleted else value.body for value in values)
 
@@ -149,4 +192,4 @@ def _has_expired(sibling: Sibling, now_s: float) -> bool:
 def _ttl_s(sibling: Sibling, now_s: float) -> float | None:
     if sibling.expires_at_s is None:
         return sibling.ttl_s
-    return round(sibling.expires_at_s - now_s, 3)
+    return max(round(sibling.expires_at_s - now_s, 3), TTL_S_MIN)

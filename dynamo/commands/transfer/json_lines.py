@@ -1,19 +1,32 @@
-"""Records as JSON Lines (https://jsonlines.org): one object on each line."""
+"""Records as JSON Lines (https://jsonlines.org): one object on each line.
 
+A line of many small things would take many times its size as Python objects. So a long one is
+decoded only in the fields that are asked for, and a value stays text.
+"""
+
+import functools
+import shlex
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
 from msgspec.json import Decoder
 
-from dynamo.commands.transfer.lines import BadLine, Line
+from dynamo.commands.transfer.lines import MARK, BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
 from dynamo.core.bulk import from_json, to_json
+
+SHORT_CHARS_MAX: Final = 2**20
+"""Of what is decoded whole: a short line, or all of a record but its value."""
 
 _RECORD: Final = Decoder(Record)
 _FIELDS: Final = Decoder(dict[str, Raw])
 _TEXT: Final = Decoder(str)
+_VALUES: Final = ("value", "value_base64")
+
+_TYPE_TAGS: Final = frozenset({"$oid", "$uuid", "$numberInt", "$numberLong", "S", "N"})
+"""mongoexport and DynamoDB write a key as an object with one of these fields."""
 
 
 def line_of(record: Record) -> bytes:
@@ -28,24 +41,49 @@ def read_json_lines(lines: Iterable[Line], layout: Layout | None) -> Iterator[tu
         BadLine: one is no such record.
     """
     for number, line in lines:
-        if not (text := line.strip()):
+        if not (text := line.lstrip(MARK).strip()):
             continue
         try:
-            yield number, _record(text) if layout is None else _laid_out(text, layout)
-        except ValueError as error:
+            record = _record(text) if layout is None else _laid_out(text, layout)
+        except (ValueError, msgspec.DecodeError, RecursionError) as error:
             raise BadLine(number, error) from None
+        yield number, record
+
+
+def record_fields(text: str) -> dict[str, Raw]:
+    """The fields of a `Record`, as they are written. All but a value are short.
+
+    Raises:
+        ValueError: it has others, or is no JSON object.
+    """
+    if "\\ud" not in text:
+        fields = _fields(text, Record.__struct_fields__, forbids_others=True)
+    else:  # msgspec refuses the lone surrogates of metadata. No UTF-8 has the byte that hides them.
+        hidden = Raw(text.encode().replace(b"\\ud", b"\\n\xff"))
+        fields = {
+            name: Raw(bytes(field).replace(b"\\n\xff", b"\\ud"))
+            for name, field in _fields(
+                hidden, Record.__struct_fields__, forbids_others=True
+            ).items()
+        }
+    if unknown := [name for name in fields if name not in Record.__struct_fields__]:
+        raise ValueError(
+            f"a record has key and value, but no {unknown[0]!r:.80}. {OTHER_LAYOUT}, such as"
+            f" --key {_quoted(_first_path(fields))}"
+        )
+    if sum(len(fields[name]) for name in fields.keys() - _VALUES) > SHORT_CHARS_MAX:
+        raise ValueError(f"besides its value a record has at most {SHORT_CHARS_MAX} characters")
+    return fields
 
 
 def _record(text: str) -> Record:
     try:
-        record = from_json(text, _RECORD)
+        record = from_json(text, _RECORD) if len(text) <= SHORT_CHARS_MAX else None
     except ValueError:  # most often, its value is no string
         record = None
     if record is not None and (record.value is not None or record.value_base64 or record.deleted):
         return record
-    fields = _fields(text)
-    if unknown := [name for name in fields if name not in Record.__struct_fields__]:
-        raise ValueError(f"a record has key and value, but no {unknown[0]!r:.80}. {OTHER_LAYOUT}")
+    fields = record_fields(text)
     key, value = fields.pop("key", None), fields.pop("value", None)
     record = from_json(msgspec.json.encode(fields), _RECORD)
     if key is not None:
@@ -56,33 +94,91 @@ def _record(text: str) -> Record:
 
 
 def _laid_out(text: str, layout: Layout) -> Record:
-    fields = _fields(text)
-    for name in layout:
-        if name is not None and name not in fields:
-            raise ValueError(f"it has no field {name!r}, only {', '.join(map(repr, fields)):.200}")
-    record = Record(_key(fields[layout.key]))
-    _set_value(record, Raw(text) if layout.value is None else fields[layout.value])
+    record = Record(_key(_field_at(text, layout.key, "--key")))
+    _set_value(
+        record, Raw(text) if layout.value is None else _field_at(text, layout.value, "--value")
+    )
     return record
 
 
-def _fields(text: str) -> dict[str, Raw]:
-    """The fields of an object as they are written, so that no number is rounded."""
+def _field_at(text: str, path: str, option: str) -> Raw:
+    """The field of this name, or else the one that a path such as `Item.id` leads to."""
+    within: str | Raw = text
+    rest = path
+    while True:
+        first, _, deeper = rest.partition(".")
+        fields = _fields(within, (rest, first))
+        if rest in fields:
+            return fields[rest]
+        if not deeper or first not in fields or not _is_object(fields[first]):
+            break
+        within, rest = fields[first], deeper
+    said, fields = f"it has no field {path!r}", _fields(text, ())
+    for name, field in fields.items():
+        if _is_object(field) and path in _fields(field, ()):
+            raise ValueError(f"{said}: give {option} {_quoted(f'{name}.{path}')}")
+    raise ValueError(f"{said}, only {', '.join(map(repr, fields)):.200}" if fields else said)
+
+
+def _fields(
+    text: str | Raw, names: tuple[str, ...], *, forbids_others: bool = False
+) -> dict[str, Raw]:
+    """Fields as they are written, so that no number is rounded. Of a long object, only these."""
     try:
-        return _FIELDS.decode(text)
-    except (msgspec.DecodeError, RecursionError) as error:
-        said = f"it is not one whole JSON object ({error})"
-        if text.startswith("[") or text == "{":
+        if len(text) <= SHORT_CHARS_MAX:
+            return _FIELDS.decode(text)
+        fields: dict[str, Raw] = msgspec.structs.asdict(_only(names, forbids_others).decode(text))
+        return {names[int(place[1:])]: field for place, field in fields.items() if len(field)}
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+    except msgspec.DecodeError as error:
+        said = f"it is not one whole JSON object ({error!s:.200})"
+        if isinstance(text, str) and (text.startswith("[") or text == "{"):
             each = "'.[]'" if text.startswith("[") else "."
             said += f". To get one on each line, use `jq -c {each} FILE`"
+        elif "truncated" in said:
+            said += ", so the file may be cut off"
+        elif "unknown field" in said:
+            said = f"{error!s:.200}. {OTHER_LAYOUT}"
         raise ValueError(said) from None
 
 
+@functools.cache
+def _only(names: tuple[str, ...], forbids_others: bool) -> Decoder[Any]:
+    """A decoder of these fields, which it calls f0, f1 and so on."""
+    named = {f"f{names.index(name)}": name for name in names}
+    fields = [(place, Raw, Raw()) for place in named]
+    return Decoder(
+        msgspec.defstruct("Fields", fields, rename=named, forbid_unknown_fields=forbids_others)
+    )
+
+
+def _is_object(field: Raw) -> bool:
+    return bytes(field).startswith(b"{")
+
+
+def _first_path(fields: dict[str, Raw]) -> str:
+    """The first field, or the first within it if there is no other, as in DynamoDB's export."""
+    name, field = next(iter(fields.items()))
+    inner = _fields(field, ()) if len(fields) == 1 and _is_object(field) else {}
+    return f"{name}.{next(iter(inner))}" if inner else name
+
+
+def _quoted(path: str) -> str:
+    return shlex.quote(path[:80]) if path.isprintable() else "FIELD"
+
+
 def _key(field: Raw) -> str:
+    if _is_object(field) and len(inner := _fields(field, ())) == 1 and inner.keys() <= _TYPE_TAGS:
+        [field] = inner.values()
     written = bytes(field)
     if written.startswith(b'"'):
         return from_json(written, _TEXT)
     if not written.removeprefix(b"-").isdigit():
-        raise ValueError(f"a key must be a string or a whole number, not {written.decode():.80}")
+        said = f"a key must be a string or a whole number, not {written.decode()!r:.80}"
+        raise ValueError(
+            f"{said}. --key FIELD.INNER names a field in it" if _is_object(field) else said
+        )
     return written.decode()
 
 

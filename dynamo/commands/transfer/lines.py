@@ -1,7 +1,9 @@
-"""The lines of a text file, however it was saved: any line ends, any encoding of Unicode."""
+"""The lines of a text file, however it was saved: any line ends, any encoding of Unicode, gzip."""
 
 import codecs
+import gzip
 import io
+import zlib
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,7 +13,10 @@ LINE_CHARS_MAX: Final = 128 * 2**20
 """Enough for the largest object that a node takes by default, in base64."""
 
 Line = tuple[int, str]
-"""The number of a line, from 1, and its text with `\\n` at its end, unless the file lacks it."""
+"""The number of a line, from 1, and its text with the line end that the file has."""
+
+MARK: Final = "\ufeff"
+"""A byte order mark. Files that were joined have one before a record in their middle."""
 
 _MARKS: Final = {  # those of UTF-32 first: one begins like that of UTF-16
     codecs.BOM_UTF32_LE: "utf-32-le",
@@ -49,8 +54,18 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
     Raises:
         BadLine: one is too long, or not of the encoding.
     """
+    number = 0
+    try:
+        with_gzip = gzip.GzipFile(fileobj=file, mode="rb") if file.peek(2)[:2] == _GZIP else file
+        for number, line in _decoded(with_gzip, encoding):
+            yield number, line
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+        raise BadLine(number + 1, f"the gzip file is cut off or damaged ({error})") from None
+
+
+def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> Iterator[Line]:
     encoding = _encoding_of(file.peek(4)[:8], encoding)
-    text = io.TextIOWrapper(file, encoding, errors="dynamo.mark")
+    text = io.TextIOWrapper(file, encoding, errors="dynamo.mark", newline="")
     try:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
             if len(line) == LINE_CHARS_MAX:
@@ -63,8 +78,9 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
                     f"this is not text in {encoding}. Save the file as UTF-8, or name its encoding,"
                     " such as --encoding cp1252 for Excel in Western Europe and America",
                 )
-            # Files that were joined have a mark in the middle; old programs end a file with ^Z.
-            yield number, line.lstrip("\ufeff").rstrip("\x1a")
+            if number == 1:
+                line = line.lstrip(MARK)
+            yield number, line.rstrip("\x1a")  # old programs end a file with ^Z
     except UnicodeError as error:  # of a codec such as idna, which takes no error handler
         raise BadLine(1, f"a file cannot be read as {encoding} ({error})") from None
     finally:

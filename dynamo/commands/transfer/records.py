@@ -1,16 +1,19 @@
 """What a file says of one value, in either format, and the writes that follow from it."""
 
+import math
 from collections.abc import Iterable, Iterator
-from datetime import datetime
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
 from dynamo.client.values import Found
+from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.redis_values import is_of_redis
 from dynamo.core.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
 from dynamo.core.ids import check_key
 from dynamo.core.lifetimes import lifetime_errors
+from dynamo.core.transfers import RedisValue
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -20,7 +23,6 @@ SIBLINGS_MAX: Final = 10_000
 OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
 
 _TOMBSTONE: Final = Value(body=b"", deleted=True)
-_DATATYPE: Final = "application/riak_"
 
 
 class Record(ValueItem):
@@ -30,11 +32,13 @@ class Record(ValueItem):
         expires_at: an instant, so that a value lives no longer for having been exported.
         siblings: if the key has several, their number. Their records follow each other.
         deleted: this sibling is a tombstone.
+        object: in a Redis database too, it is a plain object, which only HTTP clients read.
     """
 
-    expires_at: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+    expires_at: str | int | float | None = None
     siblings: Annotated[int, msgspec.Meta(ge=1, le=SIBLINGS_MAX)] = 1
     deleted: bool = False
+    object: bool = False
 
 
 class Layout(NamedTuple):
@@ -49,11 +53,18 @@ class Layout(NamedTuple):
 
 
 class Sibling(msgspec.Struct, frozen=True):
-    """A value to import, or a tombstone. It expires by at most one of the two times."""
+    """A value to import, or a tombstone. It expires by at most one of the two times.
+
+    Attributes:
+        ttl_s: 0 if it never expires.
+        redis: what it is stored as, if it is for Redis clients. `Destination` decides that.
+    """
 
     value: Value
     expires_at_s: float | None = None
     ttl_s: float | None = None
+    is_object: bool = False
+    redis: RedisValue | None = None
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -74,7 +85,7 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
     for line, record in records:
         try:
             key, sibling = check_key(record.name()), _sibling_of(record)
-        except BadRequest as error:
+        except (BadRequest, ValueError) as error:
             raise BadLine(line, error) from None
         if len(entry.siblings) == count:
             entry, count = Entry(line, key, []), record.siblings
@@ -98,19 +109,29 @@ def _sibling_of(record: Record) -> Sibling:
         return Sibling(_TOMBSTONE)
     value = value_of(record)
     check_metadata(value)
-    if value.content_type.startswith(_DATATYPE):
-        raise BadRequest("data types cannot be imported: use `dynamo dump` and `dynamo restore`")
     if record.ttl_s is not None:
         if record.expires_at is not None:
             raise BadRequest("give either ttl_s or expires_at")
         if wrong := lifetime_errors({"ttl_s": record.ttl_s}):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-    at_s = None if record.expires_at is None else record.expires_at.timestamp()
-    return Sibling(value, at_s, record.ttl_s)
+    at_s = None if record.expires_at is None else instant_s(record.expires_at)
+    if at_s == math.inf:
+        return Sibling(value, None, 0, record.object)
+    return Sibling(value, at_s, record.ttl_s, record.object)
 
 
-def records_of(key: bytes, found: Found, now: datetime) -> Iterator[Record]:
-    """A record for each sibling that a read has just shown."""
+def records_of(
+    key: bytes, found: Found, now_s: float, *, says_never: bool = False, is_redis: bool = False
+) -> Iterator[Record]:
+    """A record for each sibling that a read has just shown.
+
+    Args:
+        key: that was read.
+        found: by that read.
+        now_s: the Unix time.
+        says_never: the bucket may have a TTL, which a record without an expiry would get.
+        is_redis: the bucket is a Redis database.
+    """
     text, binary = text_or_binary(key)
     count = len(found.siblings)
     for value, ttl_s in zip(found.siblings, found.ttls_s, strict=True):
@@ -118,8 +139,9 @@ def records_of(key: bytes, found: Found, now: datetime) -> Iterator[Record]:
             yield Record(text, binary, siblings=count, deleted=True)
             continue
         record = Record(text, binary, *fields_of(value))
-        record.siblings = count
+        record.siblings, record.object = count, is_redis and not is_of_redis(value)
         if ttl_s is not None:
-            at_s = round(now.timestamp() + ttl_s, 3)
-            record.expires_at = datetime.fromtimestamp(at_s, now.tzinfo)
+            record.expires_at = instant_text(now_s + ttl_s)
+        elif says_never:
+            record.ttl_s = 0
         yield record

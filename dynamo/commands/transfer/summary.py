@@ -21,11 +21,13 @@ class Summary:
         failed: those with an error.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, bucket_ttl_s: float) -> None:
+        """`bucket_ttl_s` is what a value without an expiry gets from its bucket; 0 for none."""
+        self._bucket_ttl_s, self._given_ttl = bucket_ttl_s, 0
         self.total = self.failed = 0
         self._counts = Counter[Outcome]()
         self._with_siblings = 0
-        self._first_lines: dict[Outcome, list[int]] = {Outcome.KEPT: [], Outcome.RESOLVED: []}
+        self._first_lines: dict[Outcome, list[int]] = {outcome: [] for outcome in Outcome}
         self._errors: list[str] = []
 
     def add(self, page: list[Done]) -> None:
@@ -43,7 +45,12 @@ class Summary:
                 continue
             self._counts[outcome] += 1
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
-            if outcome in self._first_lines and self._counts[outcome] <= _NAMED_MAX:
+            if self._bucket_ttl_s and outcome in _WRITTEN:
+                self._given_ttl += any(
+                    one.expires_at_s is None and one.ttl_s is None and not one.value.deleted
+                    for one in entry.siblings
+                )
+            if self._counts[outcome] <= _NAMED_MAX:
                 self._first_lines[outcome].append(entry.line)
 
     def lines(self) -> Iterator[str]:
@@ -56,6 +63,11 @@ class Summary:
             yield f"{many(resolved, 'key')} of these had siblings: {self._where(Outcome.RESOLVED)}"
         if self._with_siblings:
             yield f"{many(self._with_siblings, 'key has', 'keys have')} siblings, as in the file"
+        if self._given_ttl:
+            yield (
+                f"{many(self._given_ttl, 'key')} had no expiry, and got the bucket's ttl_s of"
+                f" {self._bucket_ttl_s:g}; with --ttl 0 such keys never expire"
+            )
         if counts[Outcome.EQUAL]:
             yield f"skipped {many(counts[Outcome.EQUAL], 'key')} with the same value"
         if counts[Outcome.KEPT]:
@@ -64,7 +76,8 @@ class Summary:
                 f" would overwrite: {self._where(Outcome.KEPT)}"
             )
         if counts[Outcome.EXPIRED]:
-            yield f"skipped {many(counts[Outcome.EXPIRED], 'expired key')}"
+            where = self._where(Outcome.EXPIRED)
+            yield f"skipped {many(counts[Outcome.EXPIRED], 'expired key')}: {where}"
 
     def failure(self) -> str:
         """Why the import stopped."""

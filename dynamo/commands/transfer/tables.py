@@ -1,25 +1,30 @@
-"""Records as CSV (RFC 4180), and tables as people and spreadsheets save them.
+"""Records as CSV (RFC 4180), and tables as people, spreadsheets and databases save them.
 
-The header is the first row that has the wanted columns, and it shows which separator the file has.
-So title rows need no guessing. Cells are always text: `007` and `1,5` stay as they are written.
+Cells are always text: `007` and `1,5` stay as they are written. Each row that is skipped is named.
 """
 
-import csv
 import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec.json import Decoder
 
-from dynamo.commands.transfer.cells import guarded, unguarded
-from dynamo.commands.transfer.lines import LINE_CHARS_MAX, BadLine, Line
+from dynamo.commands.transfer.cells import guarded, hides_formula, unguarded, without_formulas
+from dynamo.commands.transfer.headers import (
+    SEPARATORS,
+    Header,
+    find_header,
+    given_header,
+    labels,
+    plain,
+)
+from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
+from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
+from dynamo.commands.transfer.rows import BadRow, Row, row_from
 from dynamo.core.bulk import from_json, to_json
-
-SEPARATORS: Final = ",;\t|"
-TITLE_LINES_MAX: Final = 50
 
 COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "more")
 """Of an export. `more` is a JSON object with the other fields, and texts that no cell keeps."""
@@ -27,7 +32,6 @@ COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "mor
 _KNOWN: Final = (*COLUMNS, "ttl_s")
 _TEXTS: Final = ("key", "value", "content_type")
 _FORMS: Final = {
-    "expires_at": "a time with its zone, such as 2030-01-31T18:00:00Z",
     "siblings": "a whole number from 1",
     "ttl_s": "a number of seconds, such as 90 or 1.5",
 }
@@ -36,18 +40,12 @@ _NOT_KEPT: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
 _TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')  # a spreadsheet may split at any of them
 _TOTAL: Final = re.compile(r"\s*(grand )?(totals?|sum|summe|gesamt):?\s*", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[\d\W]+")
-_MORE: Final = Decoder(dict[str, object])
+_ROW_COUNT: Final = re.compile(r"\(\d+ rows?( affected)?\)")
+_ANY: Final[Decoder[object]] = Decoder(object)
+_TEXT: Final[Decoder[object]] = Decoder(str)
+_REPEATS_NAMED_MAX: Final = 5
 
-_Row = tuple[int, list[str]]
-
-
-class _Header(NamedTuple):
-    """A header row. If a blank follows its separators, the other rows are padded too."""
-
-    line: int
-    names: list[str]
-    separator: str
-    is_padded: bool
+Note = Callable[[str], None]
 
 
 def header_row(separator: str) -> bytes:
@@ -58,48 +56,55 @@ def header_row(separator: str) -> bytes:
 def row_of(record: Record, separator: str) -> bytes:
     """A record with its line end."""
     more = msgspec.to_builtins(record)
-    cells = [guarded(more.pop(name)) if _fits_cell(name, more) else "" for name in _TEXTS]
+    cells = [
+        guarded(more.pop(name)) if _fits_cell(name, more, separator) else "" for name in _TEXTS
+    ]
     cells += [more.pop("expires_at", ""), str(more.pop("siblings", ""))]
-    cells.append(to_json(more).decode() if more else "")
+    cells.append(without_formulas(to_json(more).decode()) if more else "")
     quoted = ['"' + c.replace('"', '""') + '"' if _TO_QUOTE.search(c) else c for c in cells]
     return f"{separator.join(quoted)}\r\n".encode()
 
 
-def _fits_cell(name: str, fields: dict[str, str]) -> bool:
+def _fits_cell(name: str, fields: dict[str, str], separator: str) -> bool:
     text = fields.get(name)
     if text is None or (name == "key" and text != text.strip()):
         return False
-    return _NOT_KEPT.search(text) is None
+    return _NOT_KEPT.search(text) is None and not hides_formula(text, separator)
 
 
 def read_table(
-    lines: Iterator[Line], layout: Layout | None, note: Callable[[str], None]
+    lines: Iterator[Line], layout: Layout | None, columns: Sequence[str] | None, note: Note
 ) -> Iterator[tuple[int, Record]]:
-    """The records with the numbers of their lines. Empty rows and repeated headers are skipped.
+    """The records with the numbers of their lines.
 
     Args:
         lines: of the file.
         layout: None if the columns are those of an export.
-        note: is told of text above the header, which is skipped.
+        columns: their names, if the file has no header.
+        note: is told of text that is skipped, and of a doubtful end.
 
     Raises:
         BadLine: there is no header, or a row does not fit it.
     """
     wanted = [name for name in layout or ("key", "value") if name is not None]
-    header = _find_header(lines, wanted, note, advice="" if layout else f". {OTHER_LAYOUT}")
-    names = _column_names(header, layout)
-    key, value = (
-        names[[*map(_plain, names)].index(_plain(name))] for name in (wanted[0], wanted[-1])
-    )
-    rows = (
-        (number, cells)
-        for number, cells in _rows(lines, header)
-        if "".join(cells).strip() and [cell.strip() for cell in cells] != header.names
-    )
-    for number, cells in _without_totals(rows):
+    if columns:
+        header, lines = given_header(lines, columns)
+    else:
+        header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
+    names = _column_names(header, layout, wanted)
+    key, value = (names[[*map(plain, names)].index(plain(one))] for one in (wanted[0], wanted[-1]))
+    unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
+    if header.dialect.is_padded:
+        note("the header has blanks at its separators, so blanks outside of quotes are dropped")
+    for number, _, cells, _ in _without_totals(_data_rows(lines, header, len(names), note)):
         try:
-            row = _by_column(cells, names, header.separator)
+            row = _by_column(cells, names, header.dialect.separator)
             row[key] = row[key].strip()  # nobody sees such blanks, and nobody would find the key
+            if not row[key] and not row.get("more" if layout is None else key):
+                raise ValueError(f"it has no key: its cell in the column {key!r:.80} is empty")
+            for name in unnamed - {key, value}:
+                if not row[name].strip() or (layout is None and name == names[0]):
+                    del row[name]  # an empty column, or the row numbers of pandas and R
             if layout is None:
                 yield number, _record(row)
             elif layout.value is None:
@@ -110,87 +115,82 @@ def read_table(
             raise BadLine(number, error) from None
 
 
-def _plain(name: str) -> str:
-    return name.strip().casefold().replace(" ", "_").replace("-", "_")
-
-
-def _find_header(
-    lines: Iterable[Line], wanted: Sequence[str], note: Callable[[str], None], advice: str
-) -> _Header:
-    csv.field_size_limit(LINE_CHARS_MAX)
-    titles: list[Line] = []
-    for number, line in itertools.islice(lines, TITLE_LINES_MAX + 1):
-        fitting = []
-        for separator in SEPARATORS:
-            [cells] = csv.reader([line], delimiter=separator, skipinitialspace=True)
-            if {*map(_plain, wanted)} <= {*map(_plain, cells)}:
-                is_padded = f"{separator} " in line or f" {separator}" in line
-                fitting.append(_Header(number, [c.strip() for c in cells], separator, is_padded))
-        if fitting:
-            if titles:
-                note(f"the header is in line {number}; the text above it is skipped")
-            return max(fitting, key=lambda header: len(header.names))
-        if line.strip(f"{SEPARATORS} \n") and not line.startswith("sep="):
-            titles.append((number, line.strip()[:80]))
-    number, first = titles[0] if titles else (1, "")
-    columns = " and ".join(map(repr, wanted))
-    raise BadLine(number, f"no header with {columns} is here or below: {first!r}{advice}")
-
-
-def _column_names(header: _Header, layout: Layout | None) -> list[str]:
-    names = header.names if layout else [*map(_plain, header.names)]
+def _column_names(header: Header, layout: Layout | None, wanted: Sequence[str]) -> list[str]:
     seen: set[str] = set()
-    for name in filter(None, map(_plain, names)):
+    for name, written in zip(map(plain, labels(header.names)), header.names, strict=False):
         if name in seen:
             raise BadLine(header.line, f"two columns are called {name!r:.80}")
-        if layout is None and name not in _KNOWN:
+        if layout is None and written and name not in _KNOWN:
             raise BadLine(
                 header.line,
                 f"the column {name!r:.80} is none of {', '.join(_KNOWN)}. {OTHER_LAYOUT}",
             )
         seen.add(name)
-    return names
+    if missing := [name for name in wanted if plain(name) not in seen]:
+        advice = "" if layout else f". {OTHER_LAYOUT}"
+        raise BadLine(header.line, f"no column is called {missing[0]!r:.80}{advice}")
+    return labels(header.names) if layout else [*map(plain, labels(header.names))]
 
 
-def _rows(lines: Iterable[Line], header: _Header) -> Iterator[_Row]:
-    """The cells of each row, and the line on which it begins."""
-    first = chars = 0
+def _data_rows(lines: Iterator[Line], header: Header, width: int, note: Note) -> Iterator[Row]:
+    """The rows but empty ones, repeated headers, and what a database's shell prints around them."""
+    is_first, has_rule, repeats = True, False, 0
+    for line in lines:
+        try:
+            row = row_from(line, lines, header.dialect)
+        except BadRow as error:
+            raise BadLine(line[0], error) from None
+        texts = [cell.strip() for cell in row.cells]
+        if not any(texts):
+            continue
+        if is_first and len(header.names) > 1 and _is_rule(texts):
+            has_rule = True
+            note(f"line {row.line} is a rule under the header, and is skipped")
+        elif has_rule and len(texts) == 1 and _ROW_COUNT.fullmatch(texts[0]):
+            note(f"line {row.line} counts the rows, and is skipped")
+        elif texts == header.names:
+            if (repeats := repeats + 1) <= _REPEATS_NAMED_MAX:
+                more = "; so are further ones" * (repeats == _REPEATS_NAMED_MAX)
+                note(f"line {row.line} repeats the header, and is skipped{more}")
+        elif row.is_ended:
+            yield row
+        elif len(texts) < width:
+            raise BadLine(
+                row.line,
+                f"the file seems cut off: its last row has {len(texts)} of {width} cells, and no"
+                " line end. If the row is whole, add a line end",
+            )
+        else:
+            note(f"line {row.line} has no line end: check that the file is not cut off")
+            yield row
+        is_first = False
 
-    def texts() -> Iterator[str]:
-        nonlocal first, chars
-        for number, line in lines:
-            first, chars = first or number, chars + len(line)
-            if chars > LINE_CHARS_MAX:
-                raise csv.Error("the row does not end")
-            yield line
 
-    padded = header.is_padded
-    try:
-        for cells in csv.reader(
-            texts(), delimiter=header.separator, skipinitialspace=padded, strict=True
-        ):
-            yield first, [cell.strip() for cell in cells] if padded else cells
-            first = chars = 0
-    except csv.Error as error:
-        raise BadLine(
-            first, f'a quote is not closed, or one within a cell is not doubled as "" ({error})'
-        ) from None
+def _is_rule(texts: list[str]) -> bool:
+    """Whether a row is dashes, as Markdown, psql and sqlcmd have them under a header."""
+    filled = [text for text in texts if text]
+    is_whole = len(texts) == 1 or len(filled) > 1
+    return (
+        is_whole
+        and all(not text.strip("-+:=") for text in filled)
+        and any("--" in t for t in filled)
+    )
 
 
-def _without_totals(rows: Iterable[_Row]) -> Iterator[_Row]:
+def _without_totals(rows: Iterable[Row]) -> Iterator[Row]:
     """The rows, unless the last has a label such as "Total", empty cells, and else only numbers."""
     held = None
     for row in rows:
         if held is not None:
             yield held
-        filled = [cell for cell in row[1] if cell]
-        is_totals = _TOTAL.fullmatch(filled[0]) and len(filled) < len(row[1])
+        filled = [cell for cell in row.cells if cell]
+        is_totals = _TOTAL.fullmatch(filled[0]) and len(filled) < len(row.cells)
         held = row if is_totals and all(map(_NUMBER.fullmatch, filled[1:])) else None
         if held is None:
             yield row
     if held is not None:
         raise BadLine(
-            held[0], "this looks like a row of totals: remove it, or move it up to keep it"
+            held.line, "this looks like a row of totals: remove it, or move it up to keep it"
         )
 
 
@@ -214,10 +214,15 @@ def _record(row: dict[str, str]) -> Record:
     """The inverse of `row_of`."""
     more = row.pop("more", "")
     try:
-        fields = from_json(more, _MORE) if more.strip() else {}
+        fields = {
+            name: from_json(bytes(field), _ANY if len(field) <= SHORT_CHARS_MAX else _TEXT)
+            for name, field in (record_fields(more).items() if more.strip() else ())
+        }
     except ValueError as error:
         raise ValueError(f"the column more must hold a JSON object: {error}") from None
     for name, cell in row.items():
+        if name not in _KNOWN:
+            raise ValueError(f"{cell!r:.80} is in a column that has no name in the header")
         if cell and name in fields:
             raise ValueError(f"{name} is in its column and also in the column more")
         if cell:

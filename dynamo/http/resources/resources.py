@@ -20,6 +20,7 @@ from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.server_info import ServerInfo
+from dynamo.http.resources.transfers import TransferRequests
 from dynamo.http.resources.users import UserRequests
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
@@ -63,5 +64,6 @@ class Resources:
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)
+        self.transfers = TransferRequests(api, bodies)
         self.admin = AdminRequests(api)
         self.reports = api.admin

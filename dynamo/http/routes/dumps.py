@@ -16,12 +16,12 @@ _RESTORES: Final = (
     Permission.SET_BUCKET,
     Permission.SET_BUCKET_TYPE,
 )
-_BINARY: Final[Json] = {MEDIA_TYPE: {"schema": {"type": "string", "format": "binary"}}}
-_BODY: Final[Json] = {"required": True, "content": _BINARY}
+BINARY: Final[Json] = {MEDIA_TYPE: {"schema": {"type": "string", "format": "binary"}}}
+_BODY: Final[Json] = {"required": True, "content": BINARY}
 
 
 def _answers(description: str) -> Answers:
-    done = answer(description, _BINARY, ("Vary",))
+    done = answer(description, BINARY, ("Vary",))
     return {**WITH_BODY, "200": done, "404": shared("UnknownType")}
 
 

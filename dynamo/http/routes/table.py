@@ -2,7 +2,17 @@
 
 from typing import Final
 
-from dynamo.http.routes import admin, buckets, bulk, datatypes, dumps, objects, server, users
+from dynamo.http.routes import (
+    admin,
+    buckets,
+    bulk,
+    datatypes,
+    dumps,
+    objects,
+    server,
+    transfers,
+    users,
+)
 
 ROUTES: Final = (
     *server.routes(),
@@ -12,5 +22,6 @@ ROUTES: Final = (
     *datatypes.routes(),
     *admin.routes(),
     *dumps.routes(),
+    *transfers.routes(),
     *users.routes(),
 )

@@ -10,6 +10,7 @@ import pytest
 from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
 from dynamo.commands.transfer import importing, retries
+from dynamo.commands.transfer.requests import Requests
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import add_members, running
 from tests.unit.http.talk import serving
@@ -106,10 +107,56 @@ async def test_a_wrong_line_stores_nothing_of_a_file_and_all_before_it_of_a_pipe
     assert (done.exit_code, "line 3" in done.stderr, await texts(at)) == (1, True, {"a": ["1"]})
 
 
-async def test_a_key_that_fails_is_named_with_its_line(at, file):
+async def test_a_key_that_fails_is_named_with_its_line(at, file, monkeypatch):
+    monkeypatch.setattr(Requests, "limits", lambda _: None)  # as at nodes of an older release
     done = await run(at, "import", "b", file(f"key,value\na,1\nlarge,{'x' * 2000}\n"))
     assert (done.exit_code, done.stdout) == (1, "imported 1 key\n")
     assert "line 3, key large" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("bucket_type", "records"),
+    [
+        ("default", [{"value": "x" * 2000}]),
+        ("default", [{"value": "", "expires_at": "2999-01-01T00:00:00Z"}]),
+        ("default", [{"value": "5", "content_type": "application/riak_counter"}]),
+        ("default", [{"value": ["a"], "content_type": "application/riak_set"}]),
+        ("multi", [{"value": "", "siblings": 101}] * 101),
+        ("redis", [{"value": "x" * 990}]),
+        ("redis", [{"value": "", "meta": {"by": "me"}}]),
+        ("redis", [{"value": "", "siblings": 2}] * 2),
+        ("redis", [{"value": [], "content_type": "application/riak_set"}]),
+        ("redis", [{"value": ["\\xff"], "content_type": "application/riak_set"}]),
+        ("redis", [{"value": {"a": {}}, "content_type": "application/riak_hash"}]),
+    ],
+)
+async def test_what_the_bucket_would_not_take_is_refused_before_any_write(
+    at, file, bucket_type, records
+):
+    lines = [{"key": "a", "value": "1"}, *({"key": "b", **record} for record in records)]
+    path = file("\n".join(map(json.dumps, lines)))
+    done = await run(at, "import", "--type", bucket_type, "0", path)
+    assert (done.exit_code, "line 2: " in done.stderr) == (1, True)
+    assert await contents(at.client.bucket("0", bucket_type=bucket_type)) == {}
+
+
+@pytest.mark.parametrize("name", ["out.jsonl", "out.csv"])
+async def test_the_ttl_and_jitter_of_a_bucket_change_no_exported_expiry(at, tmp_path, name):
+    bucket, path = at.client.bucket("b"), str(tmp_path / name)
+    await bucket.set_properties({"ttl_s": 60, "ttl_jitter": 0.9})
+    await bucket.put("pinned", b"", ttl_s=0)
+    await bucket.put("timed", b"", ttl_s=100_000, ttl_jitter=0)
+    await run(at, "export", "b", path)
+    assert (await run(at, "import", "b", path, "--replace")).exit_code == 0
+    assert (await bucket.get("pinned")).ttl_s is None
+    assert 99_900 < (await bucket.get("timed")).ttl_s <= 100_000.001
+
+
+async def test_keys_that_get_the_ttl_of_their_bucket_are_counted(at, file):
+    await at.client.bucket("b").set_properties({"ttl_s": 60})
+    done = await run(at, "import", "b", file("key,value,expires_at\na,1,\nb,1,never\n"))
+    assert "1 key had no expiry" in done.stdout
+    assert (await at.client.bucket("b").get("b")).ttl_s is None
 
 
 async def test_a_key_without_a_reachable_primary_is_not_taken_for_missing(at, file):

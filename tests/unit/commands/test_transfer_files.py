@@ -1,7 +1,10 @@
 """Files for `dynamo import` as people save them, and those that `dynamo export` writes."""
 
 import csv
+import gzip
 import io
+import json
+import tracemalloc
 from contextlib import suppress
 from datetime import UTC, datetime
 
@@ -10,21 +13,26 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynamo import Found, Value
+from dynamo.commands.transfer import json_lines, rows, tables
 from dynamo.commands.transfer.cells import guarded
 from dynamo.commands.transfer.files import read_entries
+from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.json_lines import line_of
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import Layout, records_of
+from dynamo.commands.transfer.redis_values import as_redis_value, as_value
 from dynamo.commands.transfer.tables import header_row, row_of
+from dynamo.core.expiry import NEVER_MS
 
 CSV = 'key,value\nä,"1,5"\n007,"two\nlines"\n'
 JSONL = '{"key":"ä","value":"1,5"}\n{"key":"007","value":"two\\nlines"}\n'
-NOW = datetime(2030, 1, 1, tzinfo=UTC)
+NOW = datetime(2030, 1, 1, tzinfo=UTC).timestamp()
 
 
-def entries(data, layout=None, encoding=None):
+def entries(data, layout=None, encoding=None, columns=None, note=lambda _: None):
     file = io.BufferedReader(io.BytesIO(data.encode() if isinstance(data, str) else data))
-    return list(read_entries(file, lambda _: None, form=None, encoding=encoding, layout=layout))
+    how = {"encoding": encoding, "layout": layout, "columns": columns}
+    return list(read_entries(file, note, form=None, **how))
 
 
 def pairs(data, **how):
@@ -36,7 +44,7 @@ def pairs(data, **how):
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_encodings_and_line_ends_make_no_difference(text, encoding, end):
     data = f"\n{text}\n \n".replace("\n", end).encode(encoding)
-    assert pairs(data) == [("ä", "1,5"), ("007", "two\nlines")]
+    assert pairs(data) == [("ä", "1,5"), ("007", f"two{end}lines" if text is CSV else "two\nlines")]
 
 
 @pytest.mark.parametrize(
@@ -50,6 +58,137 @@ def test_encodings_and_line_ends_make_no_difference(text, encoding, end):
 )
 def test_separators_titles_and_empty_cells_make_no_difference(text):
     assert pairs(text) == pairs(CSV)
+
+
+_CELLS = st.text(" a\"',;\t\r\n\ufeff", max_size=6)
+
+
+@given(
+    table=st.lists(st.tuples(_CELLS, _CELLS), min_size=1, max_size=3),
+    name=st.sampled_from(["a", "last, first", "Price\n(EUR)", 'a "b"; c']),
+    separator=st.sampled_from(",;\t|"),
+    quoting=st.sampled_from([csv.QUOTE_MINIMAL, csv.QUOTE_ALL]),
+)
+def test_valid_csv_is_stored_as_it_is_written(table, name, separator, quoting):
+    text = io.StringIO(newline="")
+    table = [[f"x{first}", "k", last] for first, last in table]
+    csv.writer(text, delimiter=separator, quoting=quoting).writerows([[name, "id", "z"], *table])
+    stored = [json.loads(value) for _, value in pairs(text.getvalue(), layout=Layout("id", None))]
+    assert stored == [dict(zip((name, "id", "z"), row, strict=True)) for row in table]
+
+
+def test_padding_is_dropped_only_outside_of_quotes():
+    assert pairs('key , value\na , " b " \nc ,  d \n') == [("a", " b "), ("c", "d")]
+    assert pairs("key ,value,ttl_s\na, b ,\n") == [("a", " b ")]
+
+
+@pytest.mark.parametrize(
+    ("text", "key", "value"),
+    [
+        (",id,name\n0,7,Ann\n", "id", "name"),  # pandas
+        (",name\n7,Ann\n", "column_1", "name"),
+        ('"","id","name"\n"1",7,"Ann"\n', "id", "name"),  # R
+        (" id | name \n----+------\n  7 | Ann\n(1 row)\n\n", "id", "name"),  # psql
+        ("| id | name |\n|---:|:-----|\n| 7 | Ann |\n", "id", "name"),
+        ('{"_id":{"$oid":"7"},"name":"Ann"}', "_id", "name"),  # mongoexport
+        ('{"Item":{"pk":{"N":"7"},"name":{"S":"Ann"}}}', "Item.pk", "Item.name.S"),  # DynamoDB
+        ('{"a.b":7,"a":{"b":8,"c":"Ann"}}', "a.b", "a.c"),
+    ],
+)
+def test_the_files_of_other_programs_are_read(text, key, value):
+    for data in (text, gzip.compress(text.encode())):
+        assert pairs(data, layout=Layout(key, value)) == [("7", "Ann")]
+
+
+def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
+    assert pairs(",id\n0,7\n", layout=Layout("id", None)) == [("7", '{"column_1":"0","id":"7"}')]
+    assert pairs(",key,value\n0,a,b\n") == pairs("a\tb\n", columns=["key", "value"]) == [("a", "b")]
+
+
+@pytest.mark.parametrize(
+    ("text", "layout", "said"),
+    [
+        ('{"Item":{"pk":{"S":"7"}}}', None, "--key Item.pk"),
+        ('{"Item":{"pk":{"S":"7"}}}', Layout("pk", None), "--key Item.pk"),
+        ('{"_id":{"$oid":"7"},"a":1}', None, "--key _id"),
+        ("7,Ann\n", Layout("id", None), "--columns"),
+        ("id,weight\n,kg\n", Layout("id", None), "column 'id'"),
+    ],
+)
+def test_a_refusal_names_the_way_out(text, layout, said):
+    with pytest.raises(BadLine, match=said):
+        entries(text, layout)
+
+
+@pytest.mark.parametrize("rest", ["--,--\na,b\n", "key,value\na,b\n", "a,b"])
+def test_a_skipped_row_and_a_doubtful_end_are_named(rest):
+    notes = []
+    assert pairs(f"key,value\n{rest}", note=notes.append) == [("a", "b")]
+    assert [note[:6] for note in notes] == ["line 2"]
+
+
+@pytest.mark.parametrize(
+    "at", ["2030-01-01T00:00:00Z", "2030-01-01 00:00:00+00", "2030-01-01 05:30+05:30", int(NOW)]
+)
+def test_an_instant_has_several_forms(at):
+    for text in (
+        f"key,value,expires_at\na,b,{at}\n",
+        json.dumps({"key": 1, "value": 1, "expires_at": at}),
+    ):
+        assert entries(text)[0].siblings[0].expires_at_s == NOW
+
+
+@given(st.integers(0, NEVER_MS))
+@example(NEVER_MS)
+def test_each_instant_of_the_store_has_a_form(at_ms):
+    assert instant_s(instant_text(at_ms / 1000)) == pytest.approx(at_ms / 1000, abs=0.002, rel=0)
+
+
+@pytest.mark.parametrize(
+    ("start", "piece", "end", "key"),
+    [
+        ("key,value\n", ",", "", None),
+        ("", "ab,", "key,value", None),
+        ('key,value,more\na,b,"{""links"":[', "[],", '[]]}"', None),
+        ('key,value,more\na,,"{""value"":[', "[],", '[]]}"', None),
+        ('{"key":"a","value":"b","indexes":[', '["",""],', '["",""]]}', None),
+        ('{"key":"a","value":[', "[],", "[]]}", None),
+        ('{"key":"a","value":', "[", "", None),
+        ('{"id":1,"a":', '{"a":', "", "id"),
+        ("{", '"{}":0,', '"id":1}', "id"),
+        ("{", '"{}":0,', '"key":1}', None),
+    ],
+)
+def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end, key, monkeypatch):
+    for module in (json_lines, tables):
+        monkeypatch.setattr(module, "SHORT_CHARS_MAX", 1000)
+    monkeypatch.setattr(rows, "CELLS_MAX", 100)
+    data = start + "".join(piece.replace("{}", str(number)) for number in range(30_000)) + end
+    tracemalloc.start()
+    try:
+        with suppress(BadLine):
+            entries(data, key and Layout(key, None))
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(data) + 50_000
+    finally:
+        tracemalloc.stop()
+
+
+@given(text=st.text('a=-@,;|\t\n" ', max_size=6), separator=st.sampled_from(",;\t"))
+@example(text="a;=1+1;b", separator=",")
+def test_no_cell_begins_a_formula_whichever_separator_is_taken(text, separator):
+    value = Value(body=text.encode(), indexes=(("a_bin", text.replace("\n", "")),))
+    [record] = records_of(f"k{text}".encode(), found(value), NOW)
+    for taken in ",;\t|":
+        for cells in csv.reader(io.StringIO(row_of(record, separator).decode()), delimiter=taken):
+            assert not [cell for cell in cells if cell.startswith(("=", "-", "@"))]
+
+
+_MEMBERS = st.binary(max_size=3) | st.sampled_from([b"\\xff", b"\\\\xff", b"\\\xff", b'",'])
+
+
+@given(st.sets(_MEMBERS, min_size=1).map(sorted) | st.dictionaries(_MEMBERS, _MEMBERS, min_size=1))
+def test_a_hash_or_set_of_any_bytes_is_read_back_exactly(held):
+    assert as_redis_value(as_value(held)) == held
 
 
 def test_a_key_may_be_called_total():
@@ -103,7 +242,13 @@ def test_other_records_are_stored_as_json_and_no_number_is_changed():
         (JSONL + '{"key":"a","value":"b', 3),
         (JSONL + '{"key":"a","value":"b","siblings":2}', 3),
         (JSONL + '{"key":"a","deleted":true}', 3),
-        (JSONL + '{"key":"a","value":"5","content_type":"application/riak_counter"}', 3),
+        *((f"key,value,expires_at\na,b,{at}\n", 2) for at in (0, -1, 20300131, 47514.75)),
+        ("key,value,expires_at\na,b,2030-01-31 18:00:00\n", 2),
+        ("key,value,expires_at\na,b,2030-02-31T18:00:00Z\n", 2),
+        ("key,value,ttl_s\na,b,5\nc,d", 3),
+        ("key,,value\na,,b\nc,d,e\n", 3),
+        ("key,value,\nrice,1,5\n", 2),
+        (gzip.compress(CSV.encode())[:-4], 5),
         ('[{"key":"a","value":"b"}]', 1),
         (b"PK\x03\x04", 1),
     ],
@@ -130,7 +275,7 @@ def test_any_text_is_read_or_refused(start, rest, layout):
         "+1",
         "-x",
         "@a",
-        "\t=1",
+        " =1",
         "007",
         "1e5",
         "1-2",
@@ -155,7 +300,7 @@ def found(*values):
     return Found(siblings=values, context=None, ttls_s=(60.0,) * len(values))
 
 
-_BYTES = st.binary() | (st.text() | st.text("'=1 \n\r\",;\ufeff")).map(str.encode)
+_BYTES = st.binary() | (st.text() | st.text("'=1 \n\r\",;|\t\ufeff")).map(str.encode)
 _VALUES = st.builds(
     Value,
     body=_BYTES,
@@ -181,4 +326,4 @@ def test_what_is_exported_is_read_back_exactly(key, values, tombstones, separato
         data = header_row(separator) + b"".join(row_of(one, separator) for one in records)
     [entry] = entries(data)
     assert (entry.key, [sibling.value for sibling in entry.siblings]) == (key, values)
-    assert entry.siblings[0].expires_at_s == NOW.timestamp() + 60
+    assert entry.siblings[0].expires_at_s == NOW + 60

@@ -1,0 +1,106 @@
+"""What a bucket takes. Entries are checked by it before any is written, whatever their source."""
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.api.objects import value_bytes
+from dynamo.client.errors import Denied, Unsupported
+from dynamo.client.sync_client import SyncBucketClient
+from dynamo.commands.transfer import redis_values
+from dynamo.commands.transfer.instants import instant_text
+from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.requests import Requests
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
+from dynamo.errors import BadRequest
+
+_DATATYPE: Final = "application/riak_"
+
+
+class Destination:
+    """The bucket of an import.
+
+    Attributes:
+        ttl_s: the bucket's own; 0 if it has none, or if that cannot be read.
+    """
+
+    def __init__(self, bucket: SyncBucketClient, requests: Requests, *, as_objects: bool) -> None:
+        """Ask the cluster. With `as_objects`, a Redis database is a bucket like any other.
+
+        Raises:
+            BadRequest: nothing can be imported into the bucket.
+            Unsupported: it is of the type redis, and the nodes are too old for that.
+        """
+        try:
+            properties = bucket.properties()
+        except Denied as error:
+            if error.status != 403:
+                raise
+            properties, why = {}, f"the bucket's properties cannot be read ({error})"
+        else:
+            why = "the bucket would keep only one: it needs allow_mult, and no last_write_wins"
+        if properties.get("datatype"):
+            raise BadRequest("this bucket holds data types: use `dynamo dump` and `dynamo restore`")
+        keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
+        self._why_no_siblings = None if keeps_siblings else why
+        self._limits = limits = requests.limits()
+        if limits is None and requests.bucket.bucket_type == REDIS_TYPE and not as_objects:
+            raise Unsupported("without --objects, Redis keys cannot be imported", definite=True)
+        self._is_redis = bool(limits and limits.is_redis_database and not as_objects)
+        self.ttl_s = 0 if self._is_redis else lifetime_of(properties).ttl_s
+
+    def storable(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+        """The entries as they will be stored.
+
+        Raises:
+            BadLine: the bucket would not keep one whole, or its clients could not read it.
+        """
+        for entry in entries:
+            try:
+                self._check_siblings(len(entry.siblings))
+                for place, sibling in enumerate(entry.siblings):
+                    if not sibling.value.deleted:
+                        entry.siblings[place] = self._checked(sibling, len(entry.siblings) == 1)
+            except BadRequest as error:
+                raise BadLine(entry.line, error) from None
+            yield entry
+
+    def _check_siblings(self, count: int) -> None:
+        if count > 1 and self._why_no_siblings:
+            raise BadRequest(f"its key has siblings, and {self._why_no_siblings}")
+        if self._limits and count > (most := self._limits.siblings_max):
+            raise BadRequest(f"its key has {count} siblings, and the nodes' siblings_max is {most}")
+
+    def _checked(self, sibling: Sibling, is_alone: bool) -> Sibling:
+        value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
+        is_redis = self._is_redis and not sibling.is_object
+        is_collection = value.content_type in (redis_values.HASH_TYPE, redis_values.SET_TYPE)
+        if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
+            raise BadRequest(
+                "only a Redis database takes hashes and sets, and no bucket other data types: use"
+                " `dynamo dump` and `dynamo restore`"
+            )
+        if is_redis:
+            if not is_alone:
+                raise BadRequest("a Redis key has no siblings: keep one, or give --objects")
+            held = redis_values.as_redis_value(value)
+            sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
+        else:
+            size_bytes = value_bytes(value)
+            if at_s is not None and at_s - time.time() > TTL_S_MAX:
+                raise BadRequest(
+                    f"expires_at is {instant_text(at_s)}, but an object expires within ten years;"
+                    " to keep it for good, write never"
+                )
+        if limits and size_bytes > limits.object_bytes_max:
+            raise BadRequest(
+                f"its value takes {size_bytes} bytes, and the nodes' object_bytes_max is"
+                f" {limits.object_bytes_max}"
+            )
+        if limits and limits.level < 2 and (at_s is not None or sibling.ttl_s):
+            raise BadRequest("values cannot expire at level 1: run `dynamo cluster upgrade` first")
+        return sibling

@@ -1,0 +1,124 @@
+"""Finds the header of a table: the first row that has the wanted columns with some separator.
+
+So neither title rows nor the separator need guessing.
+"""
+
+import itertools
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from dynamo.commands.transfer.lines import BadLine, Line
+from dynamo.commands.transfer.rows import CELLS_MAX, BadRow, Dialect, Row, row_from
+
+SEPARATORS: Final = ",;\t|"
+TITLE_LINES_MAX: Final = 50
+
+_AHEAD_LINES_MAX: Final = 200
+_AHEAD_CHARS_MAX: Final = 4 * 2**20
+"""The search keeps its lines, so it ends when it has this much."""
+
+_QUOTED: Final = re.compile('"[^"]*"')
+
+
+class Header(NamedTuple):
+    """A header row.
+
+    Attributes:
+        names: "" for a column without one.
+    """
+
+    line: int
+    names: list[str]
+    dialect: Dialect
+
+
+def plain(name: str) -> str:
+    """A column's name as it is compared."""
+    return name.strip().casefold().replace(" ", "_").replace("-", "_")
+
+
+def labels(names: Sequence[str]) -> list[str]:
+    """The names, with `column_N` for a missing one before the last, as pandas and R leave it."""
+    last = max((place for place, name in enumerate(names) if name), default=0)
+    return [name or f"column_{place + 1}" for place, name in enumerate(names[: last + 1])]
+
+
+def find_header(
+    lines: Iterator[Line], wanted: Sequence[str], note: Callable[[str], None], advice: str
+) -> tuple[Header, Iterator[Line]]:
+    """The header, and the lines below it.
+
+    Raises:
+        BadLine: there is none.
+    """
+    ahead, titles = _Ahead(lines), list[Line]()
+    for place, (number, line) in enumerate(itertools.islice(ahead.lines(0), TITLE_LINES_MAX + 1)):
+        fitting = []
+        for row, dialect, count in ahead.rows(place):
+            names = [cell.strip() for cell in row.cells]
+            if any(names) and {*map(plain, wanted)} <= {*map(plain, labels(names))}:
+                fitting.append((Header(number, names, dialect), count))
+        if fitting:
+            if titles:
+                note(f"the header is in line {number}; the text above it is skipped")
+            header, count = max(fitting, key=lambda one: len(one[0].names))
+            return header, ahead.rest(place + count)
+        if line.strip(f"{SEPARATORS} \r\n") and not line.startswith("sep="):
+            titles.append((number, line.strip()[:80]))
+    number, first = titles[0] if titles else (1, "")
+    raise BadLine(
+        number,
+        f"no header with {' and '.join(map(repr, wanted))} is here or below: {first!r}{advice}."
+        " If the file has no header, give --columns NAME,NAME",
+    )
+
+
+def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[Header, Iterator[Line]]:
+    """A header for a file without one, and all its lines. The first row shows the separator.
+
+    Raises:
+        BadLine: no separator gives it as many cells, or several do.
+    """
+    ahead = _Ahead(lines)
+    number, _ = next(ahead.lines(0))
+    fitting = [one.separator for row, one, _ in ahead.rows(0) if len(row.cells) == len(names)]
+    if not fitting or (len(fitting) > 1 and len(names) > 1):
+        cause = f"both {fitting[0]!r} and {fitting[1]!r}" if fitting else "no separator"
+        raise BadLine(number, f"with {cause} it has the {len(names)} cells that --columns names")
+    return Header(number, [*names], Dialect(fitting[0])), ahead.rest(0)
+
+
+class _Ahead:
+    """The first lines of a file, which can be read several times."""
+
+    def __init__(self, lines: Iterator[Line]) -> None:
+        self._lines = lines
+        self._kept: list[Line] = []
+        self._chars = 0
+
+    def lines(self, start: int) -> Iterator[Line]:
+        for place in range(start, _AHEAD_LINES_MAX):
+            if place == len(self._kept):
+                if self._chars > _AHEAD_CHARS_MAX or (line := next(self._lines, None)) is None:
+                    return
+                self._kept.append(line)
+                self._chars += len(line[1])
+            yield self._kept[place]
+
+    def rows(self, start: int) -> Iterator[tuple[Row, Dialect, int]]:
+        """The row that begins here by each separator that gives one, and its number of lines."""
+        for separator in SEPARATORS:
+            lines = self.lines(start)
+            try:
+                row = row_from(next(lines), lines, Dialect(separator, is_padded=True))
+            except BadRow:
+                continue
+            taken = self._kept[start : start + row.last_line - row.line + 1]
+            bare = _QUOTED.sub("x", "".join(text for _, text in taken)).split(separator, CELLS_MAX)
+            gaps = [left[-1:] + right[:1] for left, right in itertools.pairwise(bare)]
+            is_padded = bool(gaps) and all(" " in gap for gap in gaps)
+            yield row, Dialect(separator, is_padded), len(taken)
+
+    def rest(self, start: int) -> Iterator[Line]:
+        return itertools.chain(self._kept[start:], self._lines)

@@ -1,0 +1,112 @@
+"""The requests of `core/transfers.py`: the limits of a bucket, and single keys of Redis clients.
+
+Each call runs an event loop of its own, so any thread can make it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import msgspec
+
+from dynamo.bench.options import credentials
+from dynamo.client.answers import expect, is_not_found
+from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
+from dynamo.client.paths import Quorum, bucket_path, key_path
+from dynamo.client.requests import Request
+from dynamo.commands.dump_requests import DumpClient, without_older_nodes
+from dynamo.core.dumps.contents import decode, encode
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.transfers import Limits, RedisKey, RedisWrite
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
+
+KEYS_AT_ONCE: Final = 8
+
+_Done = TypeVar("_Done")
+
+_FEATURE: Final = "import and export of Redis keys"
+
+
+class Requests:
+    """For one bucket, at those of the nodes that know these requests."""
+
+    def __init__(self, urls: list[str], bucket: Bucket) -> None:
+        self.bucket = bucket
+        self._limits_path = f"{bucket_path(bucket)}/limits"
+        self._login = credentials()  # other threads do not see the command's options
+        self._urls = asyncio.run(without_older_nodes(urls, self._limits_path))
+
+    def limits(self) -> Limits | None:
+        """What the bucket takes; None if the nodes are too old to tell."""
+
+        async def ask() -> Limits:
+            async with DumpClient(self._urls, self._login) as client:
+                answer = await client.ask(Request(method="GET", path=self._limits_path), "")
+            expect(answer, 200, read=True)
+            return msgspec.json.decode(answer.body, type=Limits)
+
+        try:
+            return asyncio.run(ask())
+        except Unsupported:
+            return None
+        except msgspec.DecodeError as error:
+            raise BadAnswer(f"not the limits of a bucket: {error}", definite=True) from None
+
+    def read(self, keys: Sequence[bytes]) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
+        """What each key holds; None if it is no string, hash or set."""
+
+        async def read(client: DumpClient, key: bytes) -> RedisKey | None:
+            options = [("sloppy_quorum", False)]
+            request = Request(method="GET", path=self._path_of(key), options=options)
+            answer = await client.ask(request, _FEATURE)
+            if is_not_found(answer):
+                return None
+            expect(answer, 200, read=True)
+            try:
+                return decode(answer.body, RedisKey)
+            except BadRequest as error:
+                raise BadAnswer(str(error), definite=True) from None
+
+        return self._each(read, keys)
+
+    def store(
+        self, keys: Sequence[bytes], given: Callable[[bytes], RedisWrite], w: Quorum | None
+    ) -> list[tuple[bytes, bool | DynamoError]]:
+        """Whether each key was stored. `given` is asked just before, so that no TTL grows."""
+
+        async def store(client: DumpClient, key: bytes) -> bool:
+            options, body = [("w", w), ("dw", w)], encode(given(key))
+            request = Request(method="PUT", path=self._path_of(key), options=options, body=body)
+            answer = await client.ask(request, _FEATURE)
+            expect(answer, 204, 412, read=False)
+            return answer.status == 204
+
+        return self._each(store, keys)
+
+    def _path_of(self, key: bytes) -> str:
+        return key_path(Key(*self.bucket, key), "redis")
+
+    def _each(
+        self, ask: Callable[[DumpClient, bytes], Awaitable[_Done]], keys: Sequence[bytes]
+    ) -> list[tuple[bytes, _Done | DynamoError]]:
+        """After a key that got no answer no further one is sent, since each would wait."""
+        done: list[tuple[bytes, _Done | DynamoError]] = []
+        left, is_silent = iter(keys), False
+
+        async def work(client: DumpClient) -> None:
+            nonlocal is_silent
+            for key in left:
+                try:
+                    if is_silent:
+                        raise Unreachable("not sent, because an earlier request failed")
+                    done.append((key, await ask(client, key)))
+                except DynamoError as error:
+                    is_silent |= isinstance(error, Unreachable | Lost | DeadlineExceeded)
+                    done.append((key, error))
+
+        async def run() -> None:
+            async with DumpClient(self._urls, self._login) as client:
+                await asyncio.gather(*(work(client) for _ in range(KEYS_AT_ONCE)))
+
+        asyncio.run(run())
+        return done

@@ -1,0 +1,105 @@
+"""Splits the lines of a CSV file (RFC 4180) into rows of cells. What is in quotes is never changed.
+
+The `csv` module does not tell which cells were quoted, and cannot bound the cells of a row.
+"""
+
+import io
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from dynamo.commands.transfer.lines import LINE_CHARS_MAX, MARK, Line
+
+CELLS_MAX: Final = 16_384
+"""As many columns as a sheet of Excel has."""
+
+_QUOTES: Final = re.compile('"+')
+_BLANKS: Final = re.compile(" *")
+_QUOTING: Final = 'a quote is not closed, or one within a cell is not doubled as ""'
+
+
+class BadRow(Exception):
+    """The lines are no row with this separator."""
+
+
+class Dialect(NamedTuple):
+    """How the rows of a file are written.
+
+    Attributes:
+        is_padded: blanks outside of quotes only align the cells.
+    """
+
+    separator: str
+    is_padded: bool = False
+
+
+class Row(NamedTuple):
+    """The cells of a row, its first and last line, and whether a line end follows it."""
+
+    line: int
+    last_line: int
+    cells: list[str]
+    is_ended: bool
+
+
+def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> Row:
+    """The row that begins with a line. It takes from `more` while a quoted cell goes on.
+
+    Raises:
+        BadRow: its quotes are wrong, or it is too large.
+    """
+    last, text = first[0], first[1].lstrip(MARK)
+    separator, is_padded = dialect
+    cells: list[str] = []
+    at, left_chars = 0, LINE_CHARS_MAX
+    while len(cells) <= CELLS_MAX:
+        at = _behind_blanks(text, at) if is_padded else at
+        if text.startswith('"', at):
+            cell, (last, text), at = _quoted((last, text), at + 1, more, left_chars)
+            cells.append(cell)
+            left_chars -= len(cell)
+            at = _behind_blanks(text, at) if is_padded else at
+            if text[at : at + 1] in "\r\n":
+                break
+            if text[at] != separator:
+                raise BadRow(_QUOTING)
+            at += 1
+            continue
+        # All cells before the one with the next quote, or else just that one, have no quotes.
+        quote = text.find('"', at)
+        end = -1 if quote < 0 else text.rfind(separator, at, quote)
+        if end < 0 <= quote:
+            end = text.find(separator, quote)
+        plain = (text[at:].rstrip("\r\n") if end < 0 else text[at:end]).split(separator, CELLS_MAX)
+        cells += map(str.strip, plain) if is_padded else plain
+        if end < 0:
+            break
+        at = end + 1
+    if len(cells) > CELLS_MAX:
+        raise BadRow(f"a row has at most {CELLS_MAX} cells")
+    return Row(first[0], last, cells, text.endswith(("\n", "\r")))
+
+
+def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[str, Line, int]:
+    """The cell that begins behind a quote, the line in which it ends, and the place behind it."""
+    earlier = None
+    while True:
+        text = line[1]
+        for quotes in _QUOTES.finditer(text, at):
+            if ((end := quotes.end()) - quotes.start()) % 2:
+                cell = (
+                    text[at : end - 1] if earlier is None else earlier.getvalue() + text[: end - 1]
+                )
+                return cell.replace('""', '"'), line, end
+        earlier = earlier or io.StringIO(newline="")
+        earlier.write(text[at:])
+        if earlier.tell() > chars_max:
+            raise BadRow(f"{_QUOTING}, or the row has more than {LINE_CHARS_MAX} characters")
+        if (following := next(more, None)) is None:
+            raise BadRow(f"{_QUOTING}, or the file is cut off")
+        line, at = following, 0
+
+
+def _behind_blanks(text: str, at: int) -> int:
+    blanks = _BLANKS.match(text, at)
+    return blanks.end() if blanks else at

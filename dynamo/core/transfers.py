@@ -1,0 +1,78 @@
+"""What `dynamo import` and `dynamo export` exchange with a node, besides bulk requests."""
+
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.operations import Add, Assign, Delete, Operation, SetText, Touch
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.expiry import NEVER_MS
+
+_MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
+
+RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes]
+"""A string or counter, a set, or a hash."""
+
+
+class Limits(Struct, frozen=True):
+    """What a bucket takes at a node, so that an import can check a file before it writes.
+
+    Attributes:
+        level: of the cluster. Values expire from level 2 on.
+        is_redis_database: Redis clients use the bucket.
+    """
+
+    object_bytes_max: int
+    siblings_max: int
+    level: int
+    is_redis_database: bool
+
+
+class RedisKey(Struct, frozen=True):
+    """All that a key of Redis clients holds.
+
+    Attributes:
+        left_ms: until it expires; None if never.
+    """
+
+    value: RedisValue
+    left_ms: int | None
+
+
+class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
+    """A `RedisKey` to store.
+
+    Attributes:
+        replaces: what the key holds is dropped.
+    """
+
+    value: bytes | Annotated[list[bytes], _MEMBERS] | Annotated[dict[bytes, bytes], _MEMBERS]
+    left_ms: Annotated[int, Meta(ge=0, le=NEVER_MS)] | None = None
+    replaces: bool = False
+
+    def operations(self, now_ms: int) -> tuple[Operation, ...]:
+        """The update that stores it. The first operation has the result 0 if the key stays."""
+        value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
+        if isinstance(value, bytes):
+            return (SetText(value, None if self.replaces else "missing", at_ms),)
+        fill: Operation = (
+            Assign(Kind.HASH, value, only_if_missing=not self.replaces)
+            if isinstance(value, dict)
+            else Add(Kind.SET, tuple(value))
+        )
+        steps = (Delete(), fill) if self.replaces else (fill,)
+        return steps if at_ms is None else (*steps, Touch(at_ms))
+
+
+def redis_value_of(content: Content) -> RedisValue | None:
+    """What Redis clients read of a key; None if it is of another kind."""
+    children = content.root.children
+    match content.kind:
+        case Kind.STRING:
+            return content.root.text
+        case Kind.SET:
+            return sorted(children)
+        case Kind.HASH:
+            return {name: children[name].text for name in sorted(children)}
+    return None

@@ -1,0 +1,85 @@
+"""Routes for `dynamo import` and `dynamo export`. Their bodies are in `core/transfers.py`."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import (
+    ALWAYS,
+    JSON,
+    TEXT_BODY,
+    WITH_BODY,
+    answer,
+    done,
+    shared,
+)
+from dynamo.http.openapi.parameters import READING, WRITING
+from dynamo.http.openapi.parts import FLAG, WHOLE, of, record
+from dynamo.http.routes.dumps import BINARY
+from dynamo.http.routes.route import BUCKETS, DATATYPES, Route
+
+_BUCKET: Final = "/types/{bucket_type}/buckets/{bucket}"
+_ANY: Final = ("n_val", "sloppy_quorum", "timeout")
+
+_LIMITS: Final = record(
+    "The limits.",
+    {
+        "object_bytes_max": of("The node's setting.", WHOLE),
+        "siblings_max": of("The node's setting.", WHOLE),
+        "level": of("The cluster's level.", WHOLE),
+        "is_redis_database": of("Whether Redis clients use the bucket.", FLAG),
+    },
+)
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    for style, bucket in {"": "/buckets/{bucket}", "Typed": _BUCKET}.items():
+        yield Route(
+            "GET",
+            f"{bucket}/limits",
+            lambda on: on.transfers.limits,
+            f"readLimits{style}",
+            "Read what a bucket takes; an import checks its file by that.",
+            {
+                **ALWAYS,
+                "200": answer(
+                    "As the asked node has them.", {JSON: {"schema": _LIMITS}}, ("Vary",)
+                ),
+                "404": shared("UnknownType"),
+            },
+            needs=(Permission.GET,),
+            tag=BUCKETS,
+        )
+    yield Route(
+        "GET",
+        f"{_BUCKET}/redis/{{key}}",
+        lambda on: on.transfers.read,
+        "readRedisKey",
+        "Read a key of Redis clients, for an export.",
+        {
+            **ALWAYS,
+            "200": answer("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
+            "400": shared("BadRead"),
+            "404": answer("The key holds no string, hash or set.", TEXT_BODY, ("Vary",)),
+        },
+        (*READING, *_ANY),
+        needs=(Permission.GET,),
+        tag=DATATYPES,
+    )
+    yield Route(
+        "PUT",
+        f"{_BUCKET}/redis/{{key}}",
+        lambda on: on.transfers.store,
+        "storeRedisKey",
+        "Store a key of Redis clients, for an import.",
+        {
+            **WITH_BODY,
+            "204": done("It is stored."),
+            "412": answer("The key has a value, and was not to be replaced.", TEXT_BODY),
+        },
+        (*WRITING, *_ANY),
+        needs=(Permission.PUT,),
+        tag=DATATYPES,
+        body={"required": True, "content": BINARY},
+    )

@@ -1,0 +1,75 @@
+"""`dynamo import` and `dynamo export` of a Redis database, as Redis clients see it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo import Client, Value
+from dynamo.commands.transfer.requests import Requests
+from tests.unit.commands.running import run
+from tests.unit.http.talk import serving
+from tests.unit.resp.talk import door
+
+
+@pytest.fixture
+async def at():
+    async with door() as redis, serving(redis.node) as server:
+        yield SimpleNamespace(url=f"http://127.0.0.1:{server.port}", ask=redis.talk.ask)
+
+
+async def imported(at, tmp_path, text, *words):
+    (tmp_path / "in").write_text(text)
+    return await run(at, "import", "--type", "redis", "0", str(tmp_path / "in"), *words)
+
+
+@pytest.mark.parametrize("name", ["out.jsonl", "out.csv"])
+async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, name):
+    await at.ask("SET", "text", b"\xff\0", "EX", "3600")
+    await at.ask("SET", "far", "", "EX", "1800000000000")
+    await at.ask("INCRBY", "count", "5")
+    await at.ask("HSET", "hash", b"\xff", "\\xff", "n", "1")
+    await at.ask("SADD", "set", "a", "ä")
+    await at.ask("EXPIRE", "set", "3600")
+    async with Client([at.url]) as client:
+        plain = Value(body=b"x", content_type="text/plain")
+        await client.bucket("0", bucket_type="redis").put("plain", plain)
+    path = str(tmp_path / name)
+    assert (await run(at, "export", "--type", "redis", "0", path)).exit_code == 0
+    await at.ask("HSET", "hash", "later", "1")
+    await at.ask("EXPIRE", "hash", "5")
+    for database, *words in (("0", "--replace"), ("1",)):
+        assert (await run(at, "import", "--type", "redis", database, path, *words)).exit_code == 0
+        await at.ask("SELECT", database)
+        assert await at.ask("MGET", "text", "far", "count") == [b"\xff\0", b"", b"5"]
+        assert await at.ask("HGETALL", "hash") == [b"n", b"1", b"\xff", b"\\xff"]
+        assert await at.ask("SMEMBERS", "set") == [b"a", "ä".encode()]
+        assert await at.ask("TYPE", "plain") == "object"
+        ttls_s = [await at.ask("TTL", key) for key in ("text", "set", "far", "count", "hash")]
+        assert ttls_s[3:] == [-1, -1]
+        assert ttls_s[:3] == pytest.approx([3600, 3600, 1800000000000], abs=100, rel=0)
+    again = await run(at, "import", "--type", "redis", "1", path)
+    assert "6 keys with the same value" in again.stdout
+    assert await at.ask("INCR", "count") == 6
+
+
+async def test_a_table_gives_strings_unless_objects_are_asked_for(at, tmp_path):
+    await imported(at, tmp_path, "key,value\na,1\n", "--ttl", "60")
+    await imported(at, tmp_path, "key,value\nb,1\n", "--objects")
+    assert [await at.ask("INCR", "a"), await at.ask("TTL", "a")] == [2, 60]
+    assert await at.ask("TYPE", "b") == "object"
+
+
+async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp_path, monkeypatch):
+    def line(key, value, kind="text/plain"):
+        return f'{{"key":"{key}","value":{value},"content_type":"{kind}"}}\n'
+
+    store = Requests.store
+
+    def overtaken(self, keys, given, w):
+        store(self, keys, lambda _: type(given(keys[0]))(b"first"), w)
+        return store(self, keys, given, w)
+
+    monkeypatch.setattr(Requests, "store", overtaken)
+    done = await imported(at, tmp_path, line("a", 1) + line("b", [1], "application/riak_set"))
+    assert "skipped 2 keys with another value" in done.stdout
+    assert await at.ask("MGET", "a", "b") == [b"first", b"first"]
