@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from dynamo.bench.options import NODES_VARIABLE, URL_DEFAULT, blames_variable
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
-from dynamo.terminal_text import guard_terminal
+from dynamo.terminal.options import NODES_VARIABLE, URL_DEFAULT, blames_variable
+from dynamo.terminal.text import guard_terminal
 from dynamo.version import VERSION
 
 if TYPE_CHECKING:
@@ -312,6 +312,6 @@ def detach(data_dir: Path) -> None:
 
 
 def _console(*, stderr: bool = False, fitted: bool = False) -> "Console":
-    from dynamo.terminal import plain_console
+    from dynamo.terminal.console import plain_console
 
     return plain_console(stderr=stderr, fitted=fitted)

@@ -26,7 +26,7 @@ from urllib.parse import urlsplit
 from dynamo.core.users.book import LOCAL_ADMIN
 from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.errors import ConfigError, NotReady
-from dynamo.private_files import write_whole
+from dynamo.process.private_files import write_whole
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"

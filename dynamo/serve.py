@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmana
 from dataclasses import replace
 from pathlib import Path
 
-from dynamo import advice, limits, variables
+from dynamo import variables
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
@@ -26,18 +26,24 @@ from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import REMOVED_STATUS, Process, configs_of, require_all_run
-from dynamo.logs import log_to_stderr
+from dynamo.net.open_files import FILES_WANTED, Share, client_share, raise_limit
+from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
-from dynamo.open_files import FILES_WANTED, Share, client_share, raise_limit
-from dynamo.ports import require_free_ports, rpc_port
-from dynamo.private_files import is_exposed
+from dynamo.process import advice, limits
+from dynamo.process.logs import log_to_stderr
+from dynamo.process.private_files import is_exposed
+from dynamo.process.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
+from dynamo.process.standard_streams import (
+    call_at_end_of_input,
+    open_missing,
+    say,
+    write_in_background,
+)
 from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
-from dynamo.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
-from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory

@@ -12,7 +12,14 @@ from typing import IO, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from dynamo.bench.options import (
+from dynamo.bench.plan import Node, Plan
+from dynamo.bench.report import to_json, to_table
+from dynamo.bench.run import Environment, run
+from dynamo.credentials import find_credentials
+from dynamo.errors import DynamoError
+from dynamo.net.open_files import raise_limit
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     FiniteRange,
     OutputPath,
@@ -20,13 +27,6 @@ from dynamo.bench.options import (
     credentials,
     quorum_text,
 )
-from dynamo.bench.plan import Node, Plan
-from dynamo.bench.report import to_json, to_table
-from dynamo.bench.run import Environment, run
-from dynamo.credentials import find_credentials
-from dynamo.errors import DynamoError
-from dynamo.open_files import raise_limit
-from dynamo.terminal import plain_console
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _T = TypeVar("_T")

@@ -14,7 +14,6 @@ from functools import partial
 import click
 from rich.console import Console
 
-from dynamo.bench.options import credentials
 from dynamo.client.answers import Json
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
@@ -24,6 +23,7 @@ from dynamo.client.reports import Holder, Located, checked
 from dynamo.client.values import Context, Found
 from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
 from dynamo.core.values import Value
+from dynamo.terminal.options import credentials
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -31,7 +31,7 @@ from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED
-from dynamo.private_files import DIRECTORY_MODE, private
+from dynamo.process.private_files import DIRECTORY_MODE, private
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,

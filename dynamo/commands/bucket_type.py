@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 import click
 
-from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
@@ -27,6 +26,7 @@ from dynamo.commands.properties_option import (
     text_of,
 )
 from dynamo.errors import BadRequest
+from dynamo.terminal.options import asks_nodes, credentials
 
 ANSWER_S_MAX = 30.0
 """Long, because an activation asks all nodes, and some may not answer."""

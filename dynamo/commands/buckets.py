@@ -4,7 +4,6 @@ from collections.abc import Iterable
 
 import click
 
-from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.bucket_requests import LISTING_S
 from dynamo.client.errors import Refused
@@ -20,6 +19,7 @@ from dynamo.commands.properties_option import (
     reason_of,
 )
 from dynamo.errors import BadRequest
+from dynamo.terminal.options import asks_nodes, credentials
 
 _name = click.argument("name", metavar="BUCKET")
 

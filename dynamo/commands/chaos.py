@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from dynamo.terminal_text import unguarded
+from dynamo.terminal.text import unguarded
 
 
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})

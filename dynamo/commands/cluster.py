@@ -7,7 +7,6 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import FiniteRange, asks_nodes, credentials, repeated_options
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
@@ -17,6 +16,7 @@ from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
 from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.terminal.options import FiniteRange, asks_nodes, credentials, repeated_options
 
 TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.5

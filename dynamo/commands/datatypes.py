@@ -6,7 +6,6 @@ from typing import Any
 
 import click
 
-from dynamo.bench.options import credentials
 from dynamo.client.answers import Json
 from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.datatypes.operations import Increment, Members
@@ -16,6 +15,7 @@ from dynamo.commands import key_options as options
 from dynamo.commands.ask import Target, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.key_options import Command, examples
 from dynamo.commands.printing import Exit, one_line, print_json
+from dynamo.terminal.options import credentials
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)

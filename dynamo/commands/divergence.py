@@ -8,14 +8,14 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.reports.divergence import ComparedPartition, Divergence
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import asks_nodes, credentials
 
 TIMEOUT_S: Final = 65.0
 """A node needs up to a minute to compare all replicas."""

@@ -14,7 +14,6 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 from dynamo.commands.dump_requests import (
     DumpClient,
     Progress,
@@ -29,6 +28,7 @@ from dynamo.core.dumps.contents import Beginning, Cursor, Header, Page, PageWant
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
+from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
 
 
 @dataclass(slots=True)

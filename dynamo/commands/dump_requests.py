@@ -8,7 +8,6 @@ from typing import Final, TypeVar
 
 import click
 
-from dynamo.bench.options import FiniteRange, credentials
 from dynamo.client.answers import Answer, expect, require_route
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
@@ -19,7 +18,8 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import many
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.terminal_text import unguarded
+from dynamo.terminal.options import FiniteRange, credentials
+from dynamo.terminal.text import unguarded
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., object])

@@ -7,7 +7,6 @@ from typing import Final
 import click
 import msgspec
 
-from dynamo.bench.options import FiniteRange, asks_nodes, repeated_options
 from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node, warn_of_silence
@@ -16,7 +15,8 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
 from dynamo.core.reports.wording import subject
 from dynamo.errors import DynamoError
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import FiniteRange, asks_nodes, repeated_options
 
 OLD_AGE_S_MAX: Final = 2.8
 """The age of an answer of version 0.1.0: it collects one for up to 1 s, and shares it for 1.8 s."""

@@ -13,7 +13,7 @@ from dynamo.commands import ask
 from dynamo.commands import key_options as options
 from dynamo.commands.ask import Target
 from dynamo.commands.key_options import examples
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
 
 
 @click.command(

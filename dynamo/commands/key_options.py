@@ -8,11 +8,11 @@ from typing import cast
 import click
 from rich.console import Console
 
-from dynamo.bench.options import FiniteRange, asks_nodes, quorum_text
 from dynamo.client.paths import Quorum
 from dynamo.commands.ask import Target
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import FiniteRange, asks_nodes, quorum_text
 
 Command = Callable[..., None]
 

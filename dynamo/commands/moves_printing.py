@@ -8,7 +8,7 @@ from rich.filesize import decimal
 from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
 from dynamo.core.reports.wording import grouped
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 

@@ -10,12 +10,12 @@ from typing import Final, Literal, NamedTuple
 
 import click
 
-from dynamo.bench.options import credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import members_of
 from dynamo.core.reports.members import Members
 from dynamo.errors import DynamoError
+from dynamo.terminal.options import credentials
 
 PING_S_MAX: Final = 2.0
 ANSWER_S_MAX: Final = 4.0

@@ -13,8 +13,8 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.bench.options import STANDARD_OUTPUT
 from dynamo.storage.disk.files import flush, sync_directory
+from dynamo.terminal.options import STANDARD_OUTPUT
 
 
 def is_stream(path: Path) -> bool:

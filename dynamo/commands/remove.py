@@ -7,12 +7,12 @@ from typing import Annotated, Final
 import click
 import msgspec
 
-from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.client import Client
 from dynamo.client.reports import checked
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.wording import many
 from dynamo.errors import DynamoError
+from dynamo.terminal.options import asks_nodes, credentials
 
 STATUS_S_MAX: Final = 4.0
 TIMEOUT_S: Final = 10.0

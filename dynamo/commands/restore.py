@@ -11,7 +11,6 @@ from typing import BinaryIO, Final
 import click
 from msgspec.structs import replace
 
-from dynamo.bench.options import asks_nodes
 from dynamo.commands.dump_requests import (
     DumpClient,
     Progress,
@@ -29,6 +28,7 @@ from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.states import Outcome, checked_states
 from dynamo.core.reports.wording import many
 from dynamo.errors import BadRequest, CodecError, DynamoError
+from dynamo.terminal.options import asks_nodes
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": ("key has this value or a newer one", "keys have these values or newer ones"),

@@ -8,7 +8,6 @@ import click
 import msgspec
 from rich.filesize import decimal
 
-from dynamo.bench.options import FiniteRange, asks_nodes
 from dynamo.client.reports import HintRoom, checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, one_node
@@ -20,7 +19,8 @@ from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.vitals import NodeHealth, Vitals
 from dynamo.core.reports.wording import grouped, listed, many
 from dynamo.errors import ConfigError, DynamoError
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import FiniteRange, asks_nodes
 
 _EXITS: Final = {Tone.OK: Exit.DONE, Tone.WARN: Exit.UNSETTLED, Tone.BAD: Exit.BAD}
 _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")

@@ -5,14 +5,14 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from dynamo.bench.options import asks_nodes
 from dynamo.client.answers import JsonObject
 from dynamo.client.reports import checked
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import one_node
 from dynamo.commands.printing import print_json, printable, table_of
 from dynamo.core.reports.tombstones import Tombstones
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import asks_nodes
 
 
 @click.command(epilog=options.examples("dynamo tombstones", "dynamo tombstones --json"))

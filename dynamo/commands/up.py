@@ -18,7 +18,6 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from dynamo import advice
 from dynamo.client.reports import Load, Members, checked, members_of, seen_up
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.commands.up_moves import MoveLines
@@ -29,7 +28,8 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.settling import removed_in
-from dynamo.private_files import is_exposed
+from dynamo.process import advice
+from dynamo.process.private_files import is_exposed
 from dynamo.storage.disk.directory import ENGINE
 
 REFRESH_S = 1.0

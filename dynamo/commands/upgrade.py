@@ -6,12 +6,12 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import asks_nodes, credentials
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import checked
 from dynamo.core.cluster.levels import UpgradeStatus, obstacles_in_words
+from dynamo.terminal.options import asks_nodes, credentials
 from dynamo.version import VERSION
 
 TIMEOUT_S: Final = 30.0

@@ -10,7 +10,6 @@ from pathlib import Path
 import click
 import msgspec
 
-from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncClient, SyncUsers
 from dynamo.commands.key_options import as_json, examples
@@ -19,7 +18,8 @@ from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
 from dynamo.credentials import write_login
-from dynamo.terminal import plain_console
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 
 _choose = click.option(
     "--choose",

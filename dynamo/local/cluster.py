@@ -22,7 +22,7 @@ from dynamo.local import locks
 from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
 from dynamo.local.settling import POLL_S, ask_removed, unsettled, until_connected
-from dynamo.ports import http_port, redis_port, rpc_port
+from dynamo.net.ports import http_port, redis_port, rpc_port
 from dynamo.settings import Settings, load_shared, write_shared
 
 BASE_PORT_DEFAULT: Final = 8098

@@ -26,7 +26,7 @@ import msgspec
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
-from dynamo.private_files import DIRECTORY_MODE
+from dynamo.process.private_files import DIRECTORY_MODE
 from dynamo.settings import replace_file
 
 MARKER: Final = "dynamo-up.json"

@@ -23,7 +23,7 @@ from dynamo.core.users.book import LOCAL_ADMIN
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local_admin import local_address, local_url
-from dynamo.private_files import FILE_MODE
+from dynamo.process.private_files import FILE_MODE
 from dynamo.settings import Settings, write
 from dynamo.variables import without_settings
 

@@ -19,11 +19,16 @@ from dynamo.config import NodeConfig
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
-from dynamo.logs import log_to_stderr
-from dynamo.ports import require_free_ports
+from dynamo.net.ports import require_free_ports
+from dynamo.process.logs import log_to_stderr
+from dynamo.process.signals import STOP_SIGNALS, handle_signals
+from dynamo.process.standard_streams import (
+    call_at_end_of_input,
+    open_missing,
+    say,
+    write_in_background,
+)
 from dynamo.settings import load
-from dynamo.signals import STOP_SIGNALS, handle_signals
-from dynamo.standard_streams import call_at_end_of_input, open_missing, say, write_in_background
 from dynamo.tls.certificates import certificates_of
 
 log = logging.getLogger(__name__)

@@ -2,8 +2,8 @@
 
 from dynamo.api.api import Api
 from dynamo.core.figures import Count, Gauge
-from dynamo.listener import Listener
-from dynamo.ports import redis_port
+from dynamo.net.listener import Listener
+from dynamo.net.ports import redis_port
 from dynamo.resp.connection import Clients, Connection, Totals
 
 

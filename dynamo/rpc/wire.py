@@ -11,7 +11,7 @@ from functools import partial
 from typing import Protocol
 
 from dynamo.core.ids import Address
-from dynamo.listener import Listener as PortListener
+from dynamo.net.listener import Listener as PortListener
 from dynamo.rpc.names import Name
 from dynamo.tls.certificates import Certificates
 

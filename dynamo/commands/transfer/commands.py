@@ -11,7 +11,6 @@ from typing import Final
 
 import click
 
-from dynamo.bench.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
@@ -32,6 +31,7 @@ from dynamo.commands.transfer.tables import header_row, row_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import many
+from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
 
 _REQUEST_S: Final = 60.0
 _PIPE_STEP: Final = 100_000

@@ -9,7 +9,6 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from dynamo.bench.options import credentials
 from dynamo.client.answers import expect, is_not_found
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
@@ -19,6 +18,7 @@ from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.transfers import Limits, RedisKey, RedisWrite
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
+from dynamo.terminal.options import credentials
 
 KEYS_AT_ONCE: Final = 8
 

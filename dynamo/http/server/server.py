@@ -8,9 +8,9 @@ from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import Clients
 from dynamo.http.server.connection import Connection
 from dynamo.http.server.shedding import Shedding
-from dynamo.listener import Listener
-from dynamo.open_files import CLIENTS_MOST, Share
-from dynamo.ports import http_port
+from dynamo.net.listener import Listener
+from dynamo.net.open_files import CLIENTS_MOST, Share
+from dynamo.net.ports import http_port
 
 
 class HttpServer:

@@ -26,7 +26,7 @@ import lmdb
 from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
-from dynamo.private_files import DIRECTORY_MODE
+from dynamo.process.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_ROOM_CODES, sync_directory, write_durably
 from dynamo.storage.disk.lineage import LineageFile

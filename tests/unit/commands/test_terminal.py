@@ -10,8 +10,8 @@ import pytest
 from dynamo import Client
 from dynamo.cli import main
 from dynamo.commands.printing import table_of
-from dynamo.terminal import plain_console
-from dynamo.terminal_text import guard_terminal
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.text import guard_terminal
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
 

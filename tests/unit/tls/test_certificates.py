@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from dynamo.advice import about_open_ports
 from dynamo.api.api import Api
 from dynamo.cli import main
 from dynamo.config import NodeConfig
 from dynamo.core.figures import named
 from dynamo.errors import ConfigError
+from dynamo.process.advice import about_open_ports
 from dynamo.settings import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
 from tests.unit.http.nodes import running

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 import uvloop
 
-from dynamo import listener
 from dynamo.core.ids import Address
+from dynamo.net import listener
 from tests.unit.http.nodes import running, until
 from tests.unit.http.talk import connected, serving
 

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.api import api
 from dynamo.http.server import connection as connection_module
-from dynamo.open_files import CLIENTS_MOST, Share
+from dynamo.net.open_files import CLIENTS_MOST, Share
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import connected, serving
 

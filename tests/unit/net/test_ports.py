@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.config import NodeConfig
 from dynamo.errors import StartupError
-from dynamo.ports import bind_all, http_port, rpc_port
+from dynamo.net.ports import bind_all, http_port, rpc_port
 
 
 def node(**settings):

@@ -20,7 +20,7 @@ from typing import Final
 
 from dynamo.core.ids import Address
 from dynamo.core.users.rates import Rates
-from dynamo.ports import bind_all
+from dynamo.net.ports import bind_all
 
 log = logging.getLogger(__name__)
 

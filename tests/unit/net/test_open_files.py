@@ -5,7 +5,7 @@ import resource
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.open_files import CLIENTS_MOST, FILES_WANTED, client_share, raise_limit
+from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_share, raise_limit
 
 
 @given(st.integers(20, 100_000))

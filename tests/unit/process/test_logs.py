@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from dynamo.core.ids import NodeId
-from dynamo.logs import JsonFormatter, TextFormatter, log_to_stderr
+from dynamo.process.logs import JsonFormatter, TextFormatter, log_to_stderr
 
 ME = NodeId("n1")
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.text import Text
 
-from dynamo.terminal_text import escaped, unguarded
+from dynamo.terminal.text import escaped, unguarded
 
 _COLUMNS_MAX: Final = 100_000
 

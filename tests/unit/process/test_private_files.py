@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.private_files import is_exposed
+from dynamo.process.private_files import is_exposed
 
 
 @pytest.mark.parametrize(

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.advice import about_settings, about_size
 from dynamo.config import with_safe_timeout
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS
+from dynamo.process.advice import about_settings, about_size
 from dynamo.settings import load
 
-SAMPLES = Path(__file__).parents[2] / "config"
+SAMPLES = Path(__file__).parents[3] / "config"
 
 
 def loaded(tmp_path, text):

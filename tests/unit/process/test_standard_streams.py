@@ -5,8 +5,8 @@ import threading
 
 import pytest
 
-from dynamo import standard_streams
-from dynamo.standard_streams import BackgroundWriter
+from dynamo.process import standard_streams
+from dynamo.process.standard_streams import BackgroundWriter
 
 
 @pytest.mark.parametrize("blocking", [True, False])

@@ -1,0 +1,1 @@
+"""Listening sockets: binding ports, accepting connections, and the limit of open files."""
