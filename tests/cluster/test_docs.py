@@ -28,6 +28,7 @@ from tests.cluster.harness import free_base_port
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 PAGES = [README, *sorted((ROOT / "docs").glob("*.md"))]
+DESIGN = [ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs/design").glob("*.md"))]
 
 _TIERS = {"README.md": pytest.mark.quick, "commands.md": pytest.mark.thorough}
 
@@ -171,7 +172,9 @@ def test_what_is_printed_otherwise_than_shown_is_told_apart() -> None:
 
 
 @pytest.mark.parametrize(
-    "page", [*PAGES, ROOT / "ARCHITECTURE.md", ROOT / "CONTRIBUTING.md"], ids=lambda page: page.name
+    "page",
+    [*PAGES, *DESIGN, ROOT / "CONTRIBUTING.md"],
+    ids=lambda page: str(page.relative_to(ROOT)),
 )
 def test_links_between_pages_lead_somewhere(page: Path) -> None:
     for target, anchor in re.findall(
@@ -190,7 +193,7 @@ def _anchors(page: Path) -> set[str]:
 
 
 def test_the_files_that_the_architecture_names_exist() -> None:
-    named = re.findall(r"`([\w./-]+\.py)`", (ROOT / "ARCHITECTURE.md").read_text())
+    named = re.findall(r"`([\w./-]+\.py)`", "".join(page.read_text() for page in DESIGN))
     roots = [ROOT, ROOT / "dynamo", ROOT / "chaos"]
     assert [name for name in named if not any((root / name).exists() for root in roots)] == []
 
