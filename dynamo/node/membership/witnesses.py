@@ -17,7 +17,7 @@ In a cluster of three this takes both others. A node that will not return must b
 """
 
 from collections.abc import Set
-from typing import Any, Final
+from typing import Any
 
 from dynamo.core.cluster.standing import has_caught_up
 from dynamo.core.ids import NodeId
@@ -26,10 +26,7 @@ from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import Gate
 from dynamo.node.membership.refill import Refill
-from dynamo.rpc.messages.base import ANY_EPOCH, Request
-from dynamo.rpc.messages.sync import ListPartition, ListTreeKeys, ReadRange, ReadStates, ReadTrees
-
-_COPYING: Final = (ReadTrees, ListTreeKeys, ListPartition, ReadRange, ReadStates)
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
 
 
 class Witnesses:
@@ -85,7 +82,7 @@ class Witnesses:
             and getattr(request, "epoch", None) == ANY_EPOCH
             and not getattr(request, "stands_in_for", "")
         )
-        return (is_repair or isinstance(request, _COPYING)) and not self._refill.is_over
+        return (is_repair or request.awaits is Awaits.WITNESSES) and not self._refill.is_over
 
     def refusal(self) -> NotReady:
         """The answer to a request that is held back."""

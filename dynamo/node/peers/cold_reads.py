@@ -5,45 +5,22 @@ request that took longer on the network, for which the proofs of moves and tombs
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any
 
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Asked, Handler
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
-from dynamo.rpc.messages.base import Request
-from dynamo.rpc.messages.replicas import (
-    FindCopies,
-    HeldLarge,
-    ReplicaGet,
-    ReplicaGetPart,
-    ReplicaGets,
-    ReplicaPut,
-    ReplicaPutPart,
-    ReplicaPuts,
-)
-from dynamo.rpc.messages.tombstones import TombstoneAsk, TombstoneCollect
+from dynamo.rpc.messages.base import Awaits, Request
+from dynamo.rpc.messages.replicas import HeldLarge, ReplicaGet
 from dynamo.storage.fetching import Fetcher
 
-_Needs = tuple[Sequence[bytes], bool]
-"""The keys of own copies, and whether the clock of a large one is enough."""
 
-
-def _own_key(request: ReplicaGet | ReplicaPut | ReplicaGetPart | ReplicaPutPart) -> list[bytes]:
-    return [] if request.stands_in_for else [request.key]
-
-
-_NEEDS: Final[Mapping[type[Request[Any]], Callable[[Any], _Needs]]] = {
-    ReplicaGet: lambda request: (_own_key(request), request.version_only),
-    ReplicaGets: lambda request: (request.keys, True),  # large states are asked for one by one
-    ReplicaGetPart: lambda request: (_own_key(request), False),
-    ReplicaPut: lambda request: (_own_key(request), False),
-    ReplicaPuts: lambda request: (request.keys, False),
-    ReplicaPutPart: lambda request: (_own_key(request), False),
-    FindCopies: lambda request: ([request.key], True),
-    TombstoneAsk: lambda request: (request.keys, False),
-    TombstoneCollect: lambda request: (request.keys, False),
-}
+def _own_keys(request: Request[Any]) -> Sequence[bytes]:
+    """The keys of the receiver's own copies that a request names."""
+    if getattr(request, "stands_in_for", ""):
+        return []
+    return [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
 
 def holds_back(
@@ -55,10 +32,10 @@ def holds_back(
     is_own: bool = False,
 ) -> bool:
     """Whether a request has to wait. If so, `handle` is called later, or it is answered here."""
-    if (needs := _NEEDS.get(type(request))) is None:
+    if request.awaits not in (Awaits.CLOCKS, Awaits.STATES):
         return False
-    keys, clock_only = needs(request)
-    awaited = [key for key in keys if fetcher.would_wait(key, clock_only)]
+    clock_only = request.awaits is Awaits.CLOCKS or getattr(request, "version_only", False)
+    awaited = [key for key in _own_keys(request) if fetcher.would_wait(key, clock_only)]
     if not awaited:
         return False
     loop = asyncio.get_running_loop()

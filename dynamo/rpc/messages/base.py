@@ -1,6 +1,6 @@
 """How a message is declared, and the replies that any request can get.
 
-    @request(2, fence=Fence.KEY, is_write=True)
+    @request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
     class ReplicaPut(Request[Done]):
         key: bytes
 
@@ -54,6 +54,24 @@ class Fence(enum.Enum):
     ALL = enum.auto()
 
 
+class Awaits(enum.Enum):
+    """What must be there before a request is handled.
+
+    Attributes:
+        NOTHING: it reads no object, or its handler fetches them.
+        CLOCKS: the clocks of the receiver's own copies of `key` or `keys`, which may have to be
+            fetched from the disk (`node/peers/cold_reads.py`).
+        STATES: their states; only their clocks if the request says `version_only`.
+        WITNESSES: it compares or copies data for repair, so a node that is being refilled neither
+            sends nor answers it without witnesses (`node/membership/witnesses.py`).
+    """
+
+    NOTHING = enum.auto()
+    CLOCKS = enum.auto()
+    STATES = enum.auto()
+    WITNESSES = enum.auto()
+
+
 class Message(msgspec.Struct, array_like=True, gc=False):
     """A request or a reply.
 
@@ -76,6 +94,7 @@ class Request(Message, Generic[R]):
 
     fence: ClassVar[Fence]
     is_write: ClassVar[bool]
+    awaits: ClassVar[Awaits]
     level: ClassVar[int]
     replies: ClassVar[frozenset[type[Reply]]]
 
@@ -87,7 +106,13 @@ _Request = TypeVar("_Request", bound=Request[Any])
 
 
 def request(
-    number: int, *, fence: Fence, is_write: bool, level: int = 1, or_else: type[Reply] | None = None
+    number: int,
+    *,
+    fence: Fence,
+    is_write: bool,
+    awaits: Awaits = Awaits.NOTHING,
+    level: int = 1,
+    or_else: type[Reply] | None = None,
 ) -> Callable[[type[_Request]], type[_Request]]:
     """Declare a request.
 
@@ -95,16 +120,20 @@ def request(
         number: on the wire.
         fence: how the receiver checks its epoch.
         is_write: it changes what the receiver stores, so a removed node refuses it.
+        awaits: what must be there before it is handled.
         level: it is sent only to nodes whose program knows this level.
         or_else: a further reply, which the layer that sends the request hides from its callers.
     """
 
     def declare(cls: type[_Request]) -> type[_Request]:
-        if ("epoch" in cls.__struct_fields__) == (fence is Fence.NONE):
+        fields = set(cls.__struct_fields__)
+        if ("epoch" in fields) == (fence is Fence.NONE):
             raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
+        if awaits in (Awaits.CLOCKS, Awaits.STATES) and not {"key", "keys"} & fields:
+            raise TypeError(f"{cls.__name__} awaits objects, but names no key")
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
         cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
-        cls.fence, cls.is_write, cls.level = fence, is_write, level
+        cls.fence, cls.is_write, cls.awaits, cls.level = fence, is_write, awaits, level
         _enter(cls, number, REQUESTS)
         return cls
 

@@ -1,6 +1,6 @@
 """Lists of keys."""
 
-from dynamo.rpc.messages.base import ANY_EPOCH, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Items, Reply, Request, reply, request
 
 
 @reply(69)
@@ -18,7 +18,7 @@ class KeysPage(Reply):
     last: bytes
 
 
-@request(7, fence=Fence.PARTITION, is_write=False)
+@request(7, fence=Fence.PARTITION, is_write=False, awaits=Awaits.NOTHING)
 class ListKeys(Request[KeysPage]):
     """Lists the keys that the peer holds of one bucket in one partition.
 

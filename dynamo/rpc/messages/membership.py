@@ -1,14 +1,14 @@
 """Heartbeats, gossip, the activation of bucket types, and upgrades."""
 
-from dynamo.rpc.messages.base import Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
 
 
-@request(1, fence=Fence.NONE, is_write=False)
+@request(1, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
 class Heartbeat(Request[Done]):
     """Checks that the peer answers."""
 
 
-@request(52, fence=Fence.NONE, is_write=False, level=2)
+@request(52, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class ShowMark(Request[Done]):
     """Tells the last mark of the sender's directory (`core/cluster/lineage.py`)."""
 
@@ -24,7 +24,7 @@ class GossipDigest(Reply):
     versions: Items[bytes]
 
 
-@request(5, fence=Fence.NONE, is_write=False)
+@request(5, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
 class GossipOffer(Request[GossipDigest]):
     """Starts push-pull gossip with the hash of all facts."""
 
@@ -38,7 +38,7 @@ class GossipFacts(Reply):
     facts: Items[bytes]
 
 
-@request(6, fence=Fence.NONE, is_write=False)
+@request(6, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
 class GossipExchange(Request[GossipFacts]):
     """Sends facts that the peer lacks and asks for others.
 
@@ -67,7 +67,7 @@ class TypeHeld(Reply):
     members: Items[bytes]
 
 
-@request(16, fence=Fence.NONE, is_write=True)
+@request(16, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING)
 class ConfirmType(Request[TypeHeld]):
     """Asks the peer to store this bucket type on its disk.
 
@@ -89,7 +89,7 @@ class Prepared(Reply):
     members: Items[str]
 
 
-@request(49, fence=Fence.NONE, is_write=True, level=2)
+@request(49, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=2)
 class PrepareLevel(Request[Prepared]):
     """Asks the peer to lock out programs that do not know a level."""
 
@@ -103,6 +103,6 @@ class WallClock(Reply):
     wall_ms: int
 
 
-@request(30, fence=Fence.NONE, is_write=False, level=2)
+@request(30, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class AskTime(Request[WallClock]):
     """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""

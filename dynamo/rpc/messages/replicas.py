@@ -1,6 +1,16 @@
 """Reads and writes of keys, between a coordinator and the replicas."""
 
-from dynamo.rpc.messages.base import ANY_EPOCH, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    ANY_EPOCH,
+    Awaits,
+    Done,
+    Fence,
+    Items,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""
@@ -34,7 +44,7 @@ class HeldLarge(Reply):
     size_bytes: int
 
 
-@request(3, fence=Fence.KEY, is_write=False, or_else=HeldLarge)
+@request(3, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge)
 class ReplicaGet(Request[Held]):
     """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
 
@@ -51,7 +61,7 @@ class ReplicaGet(Request[Held]):
     epoch: int = ANY_EPOCH
 
 
-@request(2, fence=Fence.KEY, is_write=True)
+@request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -82,9 +92,9 @@ class CopiesHeld(Reply):
     skipped: Items[int]
 
 
-@request(41, fence=Fence.KEYS, is_write=False)
+@request(41, fence=Fence.KEYS, is_write=False, awaits=Awaits.CLOCKS)
 class ReplicaGets(Request[CopiesHeld]):
-    """A `ReplicaGet` for each of several own copies."""
+    """A `ReplicaGet` for each of several own copies. Large states are skipped, not awaited."""
 
     keys: Items[bytes]
     version_only: Items[bool]
@@ -101,7 +111,7 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(40, fence=Fence.KEYS, is_write=True)
+@request(40, fence=Fence.KEYS, is_write=True, awaits=Awaits.STATES)
 class ReplicaPuts(Request[Done | PutsFailed]):
     """A `ReplicaPut` for each of several own copies."""
 
@@ -127,7 +137,7 @@ class HeldPart(Reply):
     may_lack: bool
 
 
-@request(17, fence=Fence.KEY, is_write=False)
+@request(17, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES)
 class ReplicaGetPart(Request[HeldPart]):
     """Reads one part of the peer's large copy of `key`.
 
@@ -144,7 +154,7 @@ class ReplicaGetPart(Request[HeldPart]):
     epoch: int = ANY_EPOCH
 
 
-@request(21, fence=Fence.KEY, is_write=True)
+@request(21, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
 class ReplicaPutPart(Request[Done]):
     """One part of a state that is too large for one message.
 
@@ -184,7 +194,7 @@ class PutDone(Reply):
     receipt: str
 
 
-@request(4, fence=Fence.KEY, is_write=True)
+@request(4, fence=Fence.KEY, is_write=True, awaits=Awaits.NOTHING)
 class ForwardPut(Request[PutDone]):
     """Asks a primary of `key` to coordinate a write.
 
@@ -226,7 +236,7 @@ class UpdateDone(Reply):
     receipt: str
 
 
-@request(44, fence=Fence.KEY, is_write=True, level=2)
+@request(44, fence=Fence.KEY, is_write=True, awaits=Awaits.NOTHING, level=2)
 class ForwardUpdate(Request[UpdateDone]):
     """Asks a primary of `key` to coordinate an update of a data type.
 
@@ -266,7 +276,7 @@ class ClocksHeld(Reply):
     may_lack: bool
 
 
-@request(31, fence=Fence.KEY, is_write=False, level=2)
+@request(31, fence=Fence.KEY, is_write=False, awaits=Awaits.CLOCKS, level=2)
 class FindCopies(Request[ClocksHeld]):
     """Asks what the peer holds of an encoded key, as its own copy or as hints."""
 

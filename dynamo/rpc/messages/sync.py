@@ -1,6 +1,6 @@
 """Comparing replicas by digests, and copying what differs."""
 
-from dynamo.rpc.messages.base import ANY_EPOCH, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Items, Reply, Request, reply, request
 
 
 @reply(70)
@@ -19,7 +19,7 @@ class TreeDigests(Reply):
     ns: Items[int]
 
 
-@request(8, fence=Fence.ALL, is_write=False)
+@request(8, fence=Fence.ALL, is_write=False, awaits=Awaits.WITNESSES)
 class ReadTrees(Request[TreeDigests]):
     """Reads digests from the peer's hash trees.
 
@@ -52,7 +52,7 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=Fence.ALL, is_write=False)
+@request(9, fence=Fence.ALL, is_write=False, awaits=Awaits.WITNESSES)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -87,7 +87,7 @@ class StatesHeld(Reply):
     pause_ms: int
 
 
-@request(26, fence=Fence.NONE, is_write=False)
+@request(26, fence=Fence.NONE, is_write=False, awaits=Awaits.WITNESSES)
 class ReadStates(Request[StatesHeld]):
     """Reads the peer's copies of several keys.
 
@@ -109,7 +109,7 @@ class DigestsHeld(Reply):
     digests: Items[int]
 
 
-@request(27, fence=Fence.NONE, is_write=False)
+@request(27, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)
 class ReadDigests(Request[DigestsHeld]):
     """Reads the digests of the peer's copies of several keys.
 
@@ -137,7 +137,7 @@ class PartitionPage(Reply):
     pause_ms: int
 
 
-@request(32, fence=Fence.KNOWN, is_write=False)
+@request(32, fence=Fence.KNOWN, is_write=False, awaits=Awaits.WITNESSES)
 class ListPartition(Request[PartitionPage]):
     """Lists all keys of a partition with their digests.
 
@@ -171,7 +171,7 @@ class RangePage(Reply):
     pause_ms: int
 
 
-@request(36, fence=Fence.KNOWN, is_write=False, level=2)
+@request(36, fence=Fence.KNOWN, is_write=False, awaits=Awaits.WITNESSES, level=2)
 class ReadRange(Request[RangePage]):
     """Reads the peer's copies at a range of places (`storage/records.py`).
 

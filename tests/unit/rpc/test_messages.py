@@ -10,6 +10,7 @@ from dynamo.rpc.messages.base import (
     LIST_LEN_MAX,
     REPLIES,
     REQUESTS,
+    Awaits,
     Done,
     Fence,
     Request,
@@ -78,7 +79,15 @@ def test_an_epoch_cannot_be_declared_without_a_fence():
         epoch: int
 
     with pytest.raises(TypeError, match="fence"):
-        request(63, fence=Fence.NONE, is_write=False)(Careless)
+        request(63, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)(Careless)
+
+
+def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
+    class Keyless(Request[Done]):
+        name: bytes
+
+    with pytest.raises(TypeError, match="key"):
+        request(63, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES)(Keyless)
 
 
 def test_a_number_cannot_be_declared_twice():
@@ -86,4 +95,4 @@ def test_a_number_cannot_be_declared_twice():
         pass
 
     with pytest.raises(TypeError, match="ReplicaPut"):
-        request(2, fence=Fence.NONE, is_write=False)(Second)
+        request(2, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING)(Second)
