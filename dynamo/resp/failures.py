@@ -3,7 +3,10 @@
 ERR outcome unknown   the command may have had an effect, or may still have one
 TRYAGAIN              it had none, and may succeed later; some clients repeat it by themselves
 NOAUTH, NOPERM        it had none; a login or a grant is missing
-any other ERR         it had none, and would fail again
+UNSUPPORTED           it had none; Redis may run it, but this store does not, or not at this size
+any other ERR         it had none, and Redis refuses it too
+
+phpredis turns an ERR into `false`, which applications take for an answer. It raises other codes.
 """
 
 from dynamo.errors import (
@@ -12,10 +15,16 @@ from dynamo.errors import (
     InsecureConnection,
     LevelTooLow,
     NotLoggedIn,
+    NotPresent,
     PermissionDenied,
     QuorumError,
 )
 from dynamo.resp.replies import Failure
+
+
+def unsupported(why: str) -> Failure:
+    """The refusal of what Redis may run, and this store does not."""
+    return Failure(f"UNSUPPORTED {why}")
 
 
 def reply_to(error: DynamoError) -> Failure:
@@ -32,6 +41,8 @@ def reply_to(error: DynamoError) -> Failure:
             return Failure(f"NOAUTH {said}")
         case PermissionDenied():
             return Failure(f"NOPERM {said}")
-        case BadRequest() | LevelTooLow():
+        case NotPresent():
             return Failure(f"ERR {said}")
+        case BadRequest() | LevelTooLow():
+            return unsupported(said)
     return Failure(f"TRYAGAIN the command had no effect: {said}")

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from dynamo.api.pace import Pace
-from dynamo.resp.replies import Failure
+from dynamo.resp.failures import unsupported
 
 PATTERN_BYTES_MAX: Final = 1024
 
@@ -46,7 +46,7 @@ class Pattern:
     def __init__(self, text: bytes, pace: Pace) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
         if len(text) > PATTERN_BYTES_MAX:
-            raise Failure(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
+            raise unsupported(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
         self._text = text
         self._pace = pace
 
@@ -59,8 +59,8 @@ class Pattern:
         steps = sum(map(self._steps, names))
         self._pace.steps += len(names)
         if steps > AT_ONCE_STEPS_MAX:
-            raise Failure(
-                "ERR this pattern takes too long on names of this size;"
+            raise unsupported(
+                "this pattern takes too long on names of this size;"
                 " use fewer stars, and no ? or [ between two stars"
             )
         self._pace.steps += steps

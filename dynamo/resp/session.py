@@ -18,6 +18,7 @@ from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.commands.command import Client, Plan, Words, ready
 from dynamo.resp.commands.table import Command, find
+from dynamo.resp.failures import unsupported
 from dynamo.resp.parser import Limits, Malformed, Parser
 from dynamo.resp.replies import OK, Failure, Reply, Status
 
@@ -192,6 +193,9 @@ class Session:
                 self._transaction = _Transaction()
             case "multi":
                 return ready(Failure("ERR MULTI calls can not be nested"))
+            case "exec" if len(words) > 1:
+                why = "wrong number of arguments for 'exec' command"
+                raise Failure(f"EXECABORT Transaction discarded because of: {why}")
             case _ if transaction is None:
                 raise Failure(f"ERR {command.name.upper()} without MULTI")
             case "discard":
@@ -206,8 +210,8 @@ class Session:
 
     def _queue(self, transaction: _Transaction, command: Command, words: Words) -> None:
         if command.plan is None:
-            raise Failure(
-                f"ERR {command.name.upper()} is not supported inside MULTI; send it alone"
+            raise unsupported(
+                f"{command.name.upper()} is not supported inside MULTI; send it alone"
             )
         if transaction.is_aborted:
             return
@@ -215,8 +219,8 @@ class Session:
         transaction.size_bytes += self._parser.command_bytes
         self._batch_bytes -= self._parser.command_bytes
         if transaction.words > WORDS_MAX or transaction.size_bytes > self._limits.bytes_max:
-            raise Failure(
-                f"ERR a MULTI has at most {WORDS_MAX} words and {self._limits.bytes_max} bytes"
+            raise unsupported(
+                f"a MULTI has at most {WORDS_MAX} words and {self._limits.bytes_max} bytes"
             )
         transaction.queued.append((command, words))
         transaction.needs.update(command.needs_for(words))

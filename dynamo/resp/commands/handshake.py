@@ -8,6 +8,7 @@ from dynamo.api.logins import Credentials
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.resp.commands.command import SYNTAX, Client, Plan, Words, integer, ready, wrong_count
+from dynamo.resp.failures import unsupported
 from dynamo.resp.patterns import Pattern
 from dynamo.resp.replies import OK, Failure, Prose, Reply, Status, quoted
 from dynamo.version import VERSION
@@ -139,7 +140,7 @@ def info(client: Client, words: Words) -> Plan:
 def config_get(client: Client, words: Words) -> Plan:
     """CONFIG GET pattern [pattern ...]."""
     if len(words) > 2 + 16:
-        raise Failure("ERR CONFIG GET takes at most 16 patterns")
+        raise unsupported("CONFIG GET takes at most 16 patterns")
     patterns = [Pattern(word.lower(), client.pace) for word in words[2:]]
     found = (name for pattern in patterns for name in pattern.select(_SETTINGS))
     return Plan((), lambda _: {name: _SETTINGS[name] for name in found})
@@ -155,5 +156,5 @@ def _checked_name(name: bytes) -> bytes | None:
     if not re.fullmatch(rb"[!-~]*", name):
         raise Failure("ERR Client names cannot contain spaces, newlines or special characters.")
     if len(name) > 1024:
-        raise Failure("ERR a client's name has at most 1024 bytes")
+        raise unsupported("a client's name has at most 1024 bytes")
     return name or None

@@ -8,6 +8,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands import collections, expiry, handshake, keys, strings
 from dynamo.resp.commands.command import Planner, Runner, Words, ready, wrong_count
 from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT
+from dynamo.resp.failures import unsupported
 from dynamo.resp.replies import OK, Failure, quoted
 
 
@@ -66,7 +67,7 @@ COMMANDS: Final = (
     Command("config|get", -3, _LOGIN, handshake.config_get),
     Command("command|docs", -2, _LOGIN, lambda _, __: ready({})),
     Command("multi", 1, _LOGIN, changes_connection=True),
-    Command("exec", 1, _LOGIN),
+    Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
     Command("discard", 1, _LOGIN),
     # strings and counters
     Command("get", 2, _GET, strings.get),
@@ -154,10 +155,11 @@ _REFUSED: Final = {
     "wait waitaof save bgsave bgrewriteaof": (
         "a write is acknowledged only when a quorum of its replicas has stored it"
     ),
-    "cluster sentinel replicaof slaveof readonly": (
-        "every node serves all keys; connect as to a single Redis server"
-    ),
+    "sentinel replicaof slaveof failover": "every node serves all keys, and none is a replica",
 }
+
+_NO_CLUSTER: Final = (b"cluster", b"readonly", b"readwrite")
+"""Clients probe with these, as with subcommands of CLIENT, and look for Redis's own error."""
 
 _BY_NAME: Final = {command.name.encode(): command for command in COMMANDS}
 _FAMILIES: Final = {name.partition(b"|")[0] for name in _BY_NAME if b"|" in name}
@@ -180,15 +182,18 @@ def find(words: Words) -> Command:
 
 def _subcommand(name: bytes, words: Words) -> Command:
     if name in _REASONS:
-        raise Failure(f"ERR {name.upper().decode()} is not supported: {_REASONS[name]}")
+        raise unsupported(f"{name.upper().decode()} is not supported: {_REASONS[name]}")
+    if name in _NO_CLUSTER:
+        raise Failure("ERR This instance has cluster support disabled")
     if name not in _FAMILIES:
         shown = "".join(f"'{quoted(word)}' " for word in words[1:9])[:160]
-        raise Failure(
-            f"ERR unknown command '{quoted(words[0])}', with args beginning with: {shown}"
+        raise unsupported(
+            f"unknown command '{quoted(words[0])}', with args beginning with: {shown}"
         )
     if len(words) == 1:
         raise wrong_count(name.decode())
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
         known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))
-        raise Failure(f"ERR unknown subcommand '{quoted(words[1])}'. This store has {known}.")
+        why = f"unknown subcommand '{quoted(words[1])}'. This store has {known}."
+        raise Failure(f"ERR {why}") if name == b"client" else unsupported(why)
     return command

@@ -144,6 +144,8 @@ def play(address, group):
 def is_equal(got, want, compare):
     if got[0] != want[0]:
         return False
+    if got[0] == "-" and want[1].startswith("ERR unknown command"):  # the manual states this code
+        return got[1].startswith("UNSUPPORTED unknown command")
     if compare.startswith(("within", "from now")):
         return got[1] * want[1] > 0 and abs(got[1] - want[1]) <= int(compare.split()[-1])
     return essence(got[1], compare) == essence(want[1], compare)

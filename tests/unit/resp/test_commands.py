@@ -60,7 +60,24 @@ async def test_damaged_input_never_fails_inside(caplog):
 @pytest.mark.parametrize("name", ["EVAL", "WATCH", "LPUSH", "XADD", "SUBSCRIBE", "ZADD", "WAIT"])
 async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
     async with door() as at:
-        assert (await at.talk.ask(name, "k", 1)).startswith(f"ERR {name} is not supported: ")
+        assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
+
+
+async def test_a_refusal_begins_with_err_only_where_redis_refuses_too():
+    only_here = [("SETBIT", "k", 1, 1), ("CONFIG", "SET", "save", ""), ("SET", "", 1)]
+    in_redis_too = [("CLUSTER", "INFO"), ("CLIENT", "MAINT_NOTIFICATIONS"), ("RENAME", "a", "b")]
+    async with door() as at:
+        assert {reply.code for reply in await at.talk.pipeline(*only_here)} == {"UNSUPPORTED"}
+        assert {reply.code for reply in await at.talk.pipeline(*in_redis_too)} == {"ERR"}
+        at.node.view.level = 1
+        assert (await at.talk.ask("SET", "a", 1)).code == "UNSUPPORTED"
+
+
+async def test_an_exec_with_an_argument_ends_its_multi():
+    async with door() as at:
+        *_, refused = await at.talk.pipeline(("MULTI",), ("SET", "a", 1), ("EXEC", "now"))
+        assert refused.code == "EXECABORT"
+        assert await at.talk.ask("GET", "a") is None
 
 
 @pytest.mark.parametrize(

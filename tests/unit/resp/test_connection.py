@@ -53,7 +53,7 @@ async def test_a_multi_is_bounded(settings, command):
         assert [str(reply).split()[0] for reply in replies] == [
             "OK",
             "QUEUED",
-            "ERR",
+            "UNSUPPORTED",
             "EXECABORT",
             "0",
         ]

@@ -13,7 +13,7 @@ async def test_a_key_counts_as_often_as_a_reply_has_it():
         *_, many = await at.talk.pipeline(("MULTI",), *[("SMEMBERS", "k")] * 100, ("EXEC",))
         *_, sizes = await at.talk.pipeline(("MULTI",), *[("SCARD", "k")] * 100, ("EXEC",))
         assert ([len(members) for members in few], sizes) == ([1000] * 2, [1000] * 100)
-        assert many.startswith("ERR the answers would exceed")
+        assert many.startswith("UNSUPPORTED the answers would exceed")
         assert at.api.large_answers.reserved_bytes == 0
 
 
@@ -24,7 +24,7 @@ async def test_a_small_reply_of_too_much_work_is_refused_and_says_if_it_wrote(mo
         await at.talk.ask("SADD", "k", *range(1000))
         *_, read = await at.talk.pipeline(("MULTI",), *scans, ("EXEC",))
         *_, written = await at.talk.pipeline(("MULTI",), ("INCR", "n"), *scans, ("EXEC",))
-        assert read.startswith("ERR the reply takes too much work")
+        assert read.startswith("UNSUPPORTED the reply takes too much work")
         assert written.startswith("ERR outcome unknown")
         assert await at.talk.pipeline(*scans) == [[b"0", []]] * 100
 
@@ -34,7 +34,9 @@ async def test_only_a_costly_pattern_is_refused_for_a_large_member():
         await at.talk.ask("SADD", "k", b"a" * MIB)
         for cheap in ("a?" * 500 + "*b", "*" + "a?" * 500 + "b", "*" + "a" * 1000 + "b*"):
             assert await at.talk.ask("SSCAN", "k", 0, "MATCH", cheap) == [b"0", []]
-        assert (await at.talk.ask("SSCAN", "k", 0, "MATCH", "*" + "a?" * 500 + "b*")).code == "ERR"
+        assert (
+            await at.talk.ask("SSCAN", "k", 0, "MATCH", "*" + "a?" * 500 + "b*")
+        ).code == "UNSUPPORTED"
 
 
 async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_them():
