@@ -198,6 +198,6 @@ def failure_of(jobs: Sequence[Job], done: Sequence[Done]) -> DynamoError | None:
 
 def _size_bytes(content: Content) -> int:
     if content.kind is Kind.STRING:
-        return sum([len(entry.text) for entry in content.root.entries if type(entry) is Text])
+        return sum([len(entry.text) for entry in content.root.entries if isinstance(entry, Text)])
     children = content.root.children
     return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in children.items()])

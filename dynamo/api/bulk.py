@@ -31,6 +31,7 @@ from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
+    NotReady,
     ObjectTooLarge,
     Overloaded,
     QuorumError,
@@ -106,9 +107,9 @@ class Bulk:
         view = _NEVER_WRITTEN  # the usual case of an import
         try:
             if state.entries or by_stand_ins:
-                now_ms = self._node.cluster_ms
+                now_ms = self._node.time.sure_ms
                 view = view_of(state, properties.conflicts, now_ms, by_stand_ins=by_stand_ins)
-        except CodecError as error:
+        except (CodecError, NotReady) as error:
             return error
         count_read(self._node.stats.counters, view)
         if view.exists and len(view.values[0][1].body) > VALUE_BYTES:

@@ -15,11 +15,11 @@ from dynamo.core.datatypes.operations import (
     Refusal,
     Result,
     SetText,
-    Touch,
     Update,
+    touch_from_now,
 )
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
@@ -91,8 +91,9 @@ class Datatypes:
         """
         self._node.view.require_level(2, "a data type")
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
-        is_read_next = not write.sloppy and read.r + write.needed > write.n
-        is_ordered = not (is_read_next and all(map(_only_overwrites, update.operations)))
+        level = self._node.view.level
+        overwrites = all(_only_overwrites(operation, level) for operation in update.operations)
+        is_ordered = not (overwrites and reads_all_writes(read, write))
         applied = await self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
         )
@@ -118,10 +119,10 @@ class Datatypes:
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
         node.view.require_level(2, "a data type")
         at_ms, operations = expires_at_ms(node, properties, asked), update.operations
-        if return_content:  # before the touch, whose instant may have passed by then
+        if return_content:
             operations += (Look(),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
-            operations += (Touch(at_ms),)
+            operations += (touch_from_now(at_ms, node.cluster_ms()),)
         known = {} if session is None else session.covering(encode_key(key), {})
         applied = await node.coordinator.update(
             key,
@@ -169,9 +170,12 @@ def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum,
     return read, write
 
 
-def _only_overwrites(operation: Operation) -> bool:
-    return type(operation) is SetText and not (
-        operation.only_if or operation.keeps_expiry or operation.returns_old
+def _only_overwrites(operation: Operation, level: int) -> bool:
+    """At level 2 an expiry is lost beside a concurrent update, so it has to be ordered."""
+    return (
+        type(operation) is SetText
+        and not (operation.only_if or operation.keeps_expiry or operation.returns_old)
+        and (level >= 3 or operation.expires_at_ms is None)
     )
 
 

@@ -16,6 +16,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
     Raises:
         BadRequest: the request has a jitter, and there is no TTL.
         LevelTooLow: the request has a TTL, and the cluster is at level 1.
+        NotReady: there is a TTL, and the time is in doubt.
     """
     ttl_s, jitter = properties.lifetime
     if asked.ttl_s is not None:
@@ -29,7 +30,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
         return None
     node.view.require_level(2, "expiry")
     lifetime = Lifetime(ttl_s, jitter if asked.ttl_jitter is None else asked.ttl_jitter)
-    return lifetime.expires_at_ms(node.cluster_ms(), node.rng.random())
+    return lifetime.expires_at_ms(node.time.sure_ms(), node.rng.random())
 
 
 def dormant_ttls(node: Node) -> list[str]:

@@ -19,7 +19,7 @@ from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, time_for, values_of
 from dynamo.core.ids import Key
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
@@ -83,6 +83,7 @@ class Objects:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
+        self._sure_ms = node.time.sure_ms
         self._coordinator = node.coordinator
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
@@ -128,9 +129,9 @@ class Objects:
             )
             conflicts, by_stand_ins = properties.conflicts, not report.primaries
             if report.size_bytes <= VALUE_BYTES:
-                view = view_of(state, conflicts, self._cluster_ms, by_stand_ins=by_stand_ins)
+                view = view_of(state, conflicts, self._sure_ms, by_stand_ins=by_stand_ins)
             else:
-                view = await view_in_steps(state, conflicts, self._cluster_ms, by_stand_ins)
+                view = await view_in_steps(state, conflicts, self._sure_ms, by_stand_ins)
                 if any(len(value.body) > VALUE_BYTES for _, value in view.values):
                     large.note(key)
         finally:
@@ -163,7 +164,7 @@ class Objects:
 
     def _content_of(self, key: Key, state: Siblings) -> Content | None:
         values = values_of(state)
-        content = content_of(values, self._cluster_ms())
+        content = content_of(values, time_for(values, self._sure_ms))
         if values and len(values[0].body) > VALUE_BYTES:
             self._large.note(key)
         if content is not None:
@@ -264,7 +265,7 @@ class Objects:
         at_ms = expires_at_ms(self._node, properties, asked)
         is_touched = await touch(
             self._coordinator,
-            self._cluster_ms,
+            self._sure_ms,
             key,
             at_ms,
             quorums,

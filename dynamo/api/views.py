@@ -8,6 +8,7 @@ from dynamo.core.codec import encode_context
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.join import time_for
 from dynamo.core.ids import Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings
@@ -61,7 +62,7 @@ def view_of(
             is_typed = True
     if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)
-    now_ms, content = cluster_ms(), None
+    now_ms, content = time_for((value for _, value in values), cluster_ms), None
     if is_typed:
         values, content = joined_values(state, now_ms)
     shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]

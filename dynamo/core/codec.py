@@ -55,8 +55,8 @@ malformed head can claim: msgpack allocates the declared length of every nested 
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""
 
-TOUCHED: Final = -1
-"""From `written_death_ms`: the state has a touch, so its values must be decoded."""
+UNDECIDED: Final = -1
+"""From `written_death_ms`: siblings may change each other's expiry, so they must be decoded."""
 
 VIEWED_BYTES_MIN: Final = 2**20
 """A value of this size is decoded as a view. To copy 40 MB takes 30 ms."""
@@ -243,13 +243,13 @@ def supersedes(newer: bytes, held: bytes) -> bool:
 
 
 def written_death_ms(encoded: bytes) -> int | None:
-    """The latest instant of expiry that encoded siblings were written with, or `TOUCHED`.
+    """The latest instant of expiry that encoded siblings were written with, or `UNDECIDED`.
 
     0 if all are tombstones. None if one never expires or is malformed, or if there is none. Every
     stored state comes by here, so only heads of level 2 are decoded. Never raises.
     """
     end = len(encoded)
-    latest_ms: int | None = 0
+    latest_ms, is_lasting, is_typed = 0, False, False
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
@@ -257,20 +257,25 @@ def written_death_ms(encoded: bytes) -> int | None:
             if not 0 < head <= size - _U32_BYTES:
                 return None
             if encoded[at + 8] == _LONG:
-                kind, _, _, _, _, _, at_ms, _, deleted = _decode_head(
+                kind, _, _, _, _, _, at_ms, state_bytes, deleted = _decode_head(
                     encoded[at + 8 : at + 8 + head]
                 )
                 if deleted and kind == TOUCH_TYPE:
-                    return TOUCHED
-                if not deleted and latest_ms is not None:
-                    latest_ms = None if at_ms is None else max(at_ms, latest_ms, 1)
+                    return UNDECIDED
+                if not deleted and at_ms is None:
+                    is_lasting = True
+                elif not deleted and at_ms is not None:
+                    latest_ms, is_typed = max(at_ms, latest_ms, 1), is_typed or state_bytes > 0
             elif encoded[at + 7 + head] != _TRUE:
-                latest_ms = None
+                is_lasting = True
             at += _U32_BYTES + size
             if at >= end:
-                return latest_ms if at == end else None
+                break
     except (struct.error, IndexError, CodecError):
         return None
+    if at != end:
+        return None
+    return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
 
 
 # -- contexts ------------------------------------------------------------------------------------

@@ -33,7 +33,8 @@ from dynamo.core.codec import (
     encode_value,
 )
 from dynamo.core.datatypes.join import holds_datatype
-from dynamo.core.expiry import is_dead, values_of
+from dynamo.core.deaths import is_dead
+from dynamo.core.expiry import values_of
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Context, Siblings, join_contexts

@@ -17,13 +17,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from dynamo.core.codec import (
-    TOUCHED,
-    decode_siblings,
-    decode_value,
-    is_of_level_2,
-    written_death_ms,
-)
+from dynamo.core.codec import decode_value, is_of_level_2
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
@@ -60,28 +54,6 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
 
 def _until(value: Value, at_ms: int) -> Value:
     return replace(value, expires_at_ms=None if at_ms >= NEVER_MS else at_ms)
-
-
-def death_ms(encoded: bytes) -> int | None:
-    """The instant from which encoded siblings are dead: each is a tombstone or has expired.
-
-    0 if all are tombstones. None if one never expires or is malformed, or if there is none.
-    """
-    at_ms = written_death_ms(encoded)
-    if at_ms != TOUCHED:
-        return at_ms
-    try:
-        values = values_of(decode_siblings(encoded))
-    except CodecError:
-        return None
-    instants = [value.expires_at_ms for _, value in values if not value.deleted]
-    return None if None in instants else max(filter(None, instants), default=0)
-
-
-def is_dead(encoded: bytes, now_ms: int) -> bool:
-    """Whether there are siblings, and each is a tombstone or has expired."""
-    at_ms = death_ms(encoded)
-    return at_ms is not None and at_ms <= max(now_ms, 0)
 
 
 def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:

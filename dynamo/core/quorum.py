@@ -75,3 +75,8 @@ class ReadQuorum:
     def needed(self) -> int:
         """Answers needed from any nodes."""
         return max(self.r, self.node_confirms, 1)
+
+
+def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether each such read asks a replica that has acknowledged each such write."""
+    return not write.sloppy and read.r + write.needed > write.n

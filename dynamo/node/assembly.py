@@ -146,10 +146,10 @@ class Assembly(ABC):
 
         # The order matters: later parts use earlier ones, and some draw from `rng`.
         self.view = self._make_view()
-        self._time = ClusterTime(
-            self.view, lambda *request: self.dispatch.send(*request), self._loop.time, wall_ms
+        self.time = ClusterTime(
+            self.view, lambda *request: self.dispatch.send(*request), self.stopwatch_s, wall_ms
         )
-        self.cluster_ms = self._time.now_ms
+        self.cluster_ms = self.time.now_ms
         self._memory = FactStore(engine, self.view.facts)
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
         self.replica = self._make_replica()
@@ -225,7 +225,7 @@ class Assembly(ABC):
             self._marks,
             self.gate,
             self.removal,
-            self._time,
+            self.time,
             self.stores,
             self.replica,
             self._make_batch_answers(),
@@ -411,7 +411,7 @@ class Assembly(ABC):
             self.rng,
             self._loop.time,
             self.wall_ms,
-            self.cluster_ms,
+            self.time.passed_ms,
             self.config,
             is_serving=lambda: self.serving,
             versions=self._versions,
@@ -445,6 +445,7 @@ class Assembly(ABC):
         return Coordinator(
             env,
             self.view,
+            self.time,
             self._versions,
             self.replica,
             WholeContexts(self.view.me, self.stores.known, self._send),

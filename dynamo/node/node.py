@@ -145,7 +145,7 @@ class Node(Assembly):
             await self._joining.join()
             await self._restore.compare()
             await self._store_membership()
-            await self._time.compare()
+            await self.time.compare()
             self._serves = True
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
         except Exception as error:

@@ -26,7 +26,7 @@ from dynamo.core.codec import (
     supersedes,
 )
 from dynamo.core.conflicts import is_live
-from dynamo.core.expiry import death_ms
+from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import StorageError

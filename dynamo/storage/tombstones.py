@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.core.expiry import death_ms
+from dynamo.core.deaths import death_ms
 from dynamo.storage.companions import UNREAD, Change
 from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, place_of

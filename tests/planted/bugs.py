@@ -21,7 +21,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOption
 from dynamo.core.cluster.facts import Fact, FactBook
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import decode_value
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import ACTOR_BYTES, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import EMPTY, Context, Heads, Siblings

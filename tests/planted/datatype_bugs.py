@@ -19,7 +19,7 @@ def expires_then_chooses() -> Iterator[None]:
 
     def wrong(right):
         def joined(versions, now_ms):
-            alive = [one for one in versions if one.content is None or right([one], now_ms)]
+            alive = [one for one in versions if not one.lives or right([one], now_ms)]
             return right(alive, now_ms)
 
         return joined
@@ -51,7 +51,7 @@ def deletes_do_not_say_what_they_saw() -> Iterator[None]:
 
     def wrong(right):
         def to_value(version, now_ms):
-            is_plain = version.content is None or version.content.kind is Kind.STRING
+            is_plain = not version.lives or version.lives[-1].kind is Kind.STRING
             return right(version._replace(seen={}) if is_plain else version, now_ms)
 
         return to_value
@@ -102,11 +102,57 @@ def a_delete_wins() -> Iterator[None]:
 
     def wrong(right):
         def joined(versions, now_ms):
-            return right(versions, now_ms) if all(one.content for one in versions) else None
+            return right(versions, now_ms) if all(one.lives for one in versions) else None
 
         return joined
 
     with replaced(join, "join", wrong):
+        yield
+
+
+@contextmanager
+def time_removes() -> Iterator[None]:
+    """An update that takes its key for expired drops what it held."""
+    with replaced(updates, "_unsettled", lambda _: lambda expired, settled_ms: []):
+        yield
+
+
+@contextmanager
+def removals_spare_expired_lives() -> Iterator[None]:
+    """A removal or delete leaves alone what it takes for expired."""
+
+    def wrong(right):
+        def apply(draft, operation):
+            expired, draft.expired = draft.expired, []
+            result = right(draft, operation)
+            draft.expired = expired
+            return result
+
+        return apply
+
+    with replaced(Draft, "apply", wrong):
+        yield
+
+
+@contextmanager
+def the_longer_life_wins() -> Iterator[None]:
+    """An update that names no TTL has a say in the expiry."""
+
+    def wrong(right):
+        def expire(draft, content, at_ms):
+            right(draft, content, at_ms)
+            content.named_by = None
+
+        return expire
+
+    with replaced(Draft, "_expire", wrong):
+        yield
+
+
+@contextmanager
+def the_latest_claim_wins() -> Iterator[None]:
+    """Claims are ranked as other texts are."""
+    with replaced(Draft, "_confirm", lambda _: lambda draft, won: None):
         yield
 
 
@@ -125,7 +171,7 @@ def updates_without_reading() -> Iterator[None]:
 def claims_without_a_second_read() -> Iterator[None]:
     """An operation with one winner is acknowledged as soon as a majority has its write."""
 
-    async def confirm(updater, request, written, minted_by):
+    async def confirm(updater, request, won, actor):
         return None
 
     with replaced(Updater, "_confirm", lambda _: confirm):

@@ -10,7 +10,7 @@ import pytest
 from dynamo.api.api import Api
 from dynamo.config import NodeConfig
 from dynamo.core.codec import decode_siblings
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.figures import named
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum

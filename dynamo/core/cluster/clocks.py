@@ -1,10 +1,11 @@
 """The cluster time: a node's own wall clock, unless a majority of the clocks contradicts it.
 
 By its own clock alone, a node that is 30 s ahead would never show a value with a TTL of 10 s. So
-each node keeps the offsets of its peers' wall clocks from its own monotonic clock, which does not
-jump. An offset is known only to within the round trip that measured it. If more than half of all
-clocks are surely later than the own one, or surely earlier, the time is the nearest one at which
-this no longer holds. With three exact clocks, that is their median.
+each node keeps the offsets of the wall clocks from its own monotonic clock, which does not jump.
+Each machine that holds data has one vote. An offset is known only to within the round trip that
+measured it. If more than half of the votes are surely later than the own clock, or surely earlier,
+the time is the nearest one at which this no longer holds. With three exact clocks, that is their
+median.
 """
 
 import math
@@ -18,15 +19,32 @@ class Offset(NamedTuple):
     low_ms: float
     high_ms: float
 
+    def gap_ms(self, other: "Offset") -> float:
+        """The least by which two times differ."""
+        return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
-ANY_OFFSET = Offset(-math.inf, math.inf)
+
+class Agreement(NamedTuple):
+    """What the votes say. The defaults are for a node that knows no other clock.
+
+    Attributes:
+        offset: those that no majority of the votes contradicts.
+        tie_ms: half of the votes are at least so far ahead of the other half.
+        passed_ms: an offset that a majority of all machines has reached, whatever the silent say.
+    """
+
+    offset: Offset = Offset(-math.inf, math.inf)
+    tie_ms: float = 0
+    passed_ms: float = -math.inf
 
 
-def agreed_offset(peers: Collection[Offset]) -> Offset:
-    """The offsets that no majority of these clocks and the own one contradicts."""
-    majority = (len(peers) + 1) // 2 + 1
-    if len(peers) < majority:
-        return ANY_OFFSET
-    lows = sorted((one.low_ms for one in peers), reverse=True)
-    highs = sorted(one.high_ms for one in peers)
-    return Offset(lows[majority - 1], highs[majority - 1])
+def agreement(votes: Collection[Offset], machines: int) -> Agreement:
+    """What the clocks of some of so many machines agree on."""
+    if not votes:
+        return Agreement()
+    lows = sorted((one.low_ms for one in votes), reverse=True)
+    highs = sorted(one.high_ms for one in votes)
+    middle, majority = len(votes) // 2, machines // 2 + 1
+    tie_ms = 0 if len(votes) % 2 else max(lows[middle - 1] - highs[middle - 1], 0)
+    passed_ms = lows[majority - 1] if len(votes) >= majority else -math.inf
+    return Agreement(Offset(lows[middle], highs[middle]), tie_ms, passed_ms)

@@ -30,7 +30,7 @@ def joined_values(state: Siblings, now_ms: int) -> tuple[list[tuple[Dot, Value]]
     if all(value.deleted for _, value in typed):
         return values, None
     content = join([to_version(value) for _, value in typed], now_ms)
-    if len(typed) == 1:
+    if len(typed) == 1 and (content is None or content.expires_at_ms == typed[0][1].expires_at_ms):
         return values, content
     _, value = max(typed, key=lambda entry: (not entry[1].deleted, entry[1].modified_at_ms))
     if content is not None:

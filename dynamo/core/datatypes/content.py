@@ -13,6 +13,7 @@ A node exists while it has an entry or a child. So an empty set, map or flag has
 """
 
 import enum
+import math
 import re
 from collections.abc import Iterator
 from typing import TypeAlias
@@ -70,6 +71,15 @@ class Text(_Entry, frozen=True, tag=1):
     text: bytes
 
 
+class Claim(Text, frozen=True, tag=4):
+    """An assignment that was made only because nothing was there. It needs level 3.
+
+    Several coordinators can make one at the same time, and at most one of them confirms it.
+    """
+
+    is_confirmed: bool = False
+
+
 class Run(_Entry, frozen=True, tag=2):
     """The increments of one actor, which alone changes it.
 
@@ -87,7 +97,7 @@ class Sketch(_Entry, frozen=True, tag=3):
     registers: bytes
 
 
-Entry: TypeAlias = Mark | Text | Run | Sketch
+Entry: TypeAlias = Mark | Text | Claim | Run | Sketch
 
 Shown: TypeAlias = "bytes | int | bool | list[bytes] | dict[bytes, Shown]"
 
@@ -118,7 +128,8 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         return number + sum(entry.total for entry in self.entries if type(entry) is Run)
 
     def _assigned(self, otherwise: bytes) -> bytes:
-        return next((entry.text for entry in self.entries if type(entry) is Text), otherwise)
+        """Of several texts, the join puts first the one that is shown."""
+        return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
 
     def below(self) -> Iterator["Node"]:
         """All members and fields, at any depth."""
@@ -147,18 +158,34 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         return self.text
 
 
-class Content(Struct, array_like=True, gc=False):
-    """All that a key holds.
+class Naming(Struct, frozen=True, array_like=True, gc=False):
+    """The dot and the time of an update that named an expiry."""
+
+    actor: Actor
+    counter: int
+    at_ms: int
+
+
+class Content(Struct, array_like=True, omit_defaults=True, gc=False):
+    """All that a key holds in one life: from when it is created until it expires.
 
     Attributes:
         created_at_ms: of two kinds that were created concurrently, the later one is shown.
         expires_at_ms: by the cluster's time; None if never.
+        named_by: the update that named this expiry, which may be "never". None if no update has,
+            and below level 3.
     """
 
     kind: Kind
     root: Node
     created_at_ms: int = 0
     expires_at_ms: int | None = None
+    named_by: Naming | None = None
+
+    @property
+    def end_ms(self) -> float:
+        """`expires_at_ms` for comparisons."""
+        return math.inf if self.expires_at_ms is None else self.expires_at_ms
 
     @property
     def value(self) -> Shown:

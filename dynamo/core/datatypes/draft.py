@@ -8,20 +8,22 @@ from msgspec.structs import replace
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
     NUMBERS,
+    Claim,
     Content,
     Entry,
     Kind,
     Mark,
+    Naming,
     Node,
     Run,
     Sketch,
     Text,
 )
-from dynamo.core.datatypes.join import has_removed
 from dynamo.core.datatypes.operations import (
     Add,
     Append,
     Assign,
+    Confirm,
     Delete,
     Increment,
     Keep,
@@ -37,6 +39,7 @@ from dynamo.core.datatypes.operations import (
     Take,
     Touch,
 )
+from dynamo.core.datatypes.trees import has_removed, is_pending
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Dot
@@ -54,22 +57,34 @@ class Draft:
 
     Attributes:
         content: None while the key is missing.
+        expired: the earlier lives of the key. Only what a client removes is removed from them.
         is_changed: whether there is anything to store.
+        has_claims: whether it has made a `Claim`.
     """
 
     def __init__(
-        self, content: Content | None, dot: Dot, now_ms: int, context: Context | None
+        self,
+        content: Content | None,
+        expired: list[Content],
+        dot: Dot,
+        now_ms: int,
+        context: Context | None,
+        level: int,
     ) -> None:
-        """Begin with `content`, which is changed in place.
+        """Begin with `content` and `expired`, which are changed in place.
 
         Args:
             content: the join of the key's siblings.
+            expired: oldest first.
             dot: of the update, for all entries that it makes.
-            now_ms: the cluster's time.
+            now_ms: the cluster's time. It stands still during the update.
             context: see `Update`.
+            level: of the cluster.
         """
         self.content = content
-        self.is_changed = False
+        self.expired = expired
+        self.is_changed = self.has_claims = False
+        self._level = level
         self._dot = dot
         self._now_ms = now_ms
         self._context = context
@@ -86,7 +101,7 @@ class Draft:
             case Increment(kind, by, path):
                 return Result(self._increment(kind, by, path))
             case Look():
-                return Result(packed=self._packed())
+                return Result(self._now_ms, self._packed())
             case SetText():
                 return self._set_text(operation)
             case Touch():
@@ -95,7 +110,7 @@ class Draft:
                 return Result(self._delete())
             case Take():
                 old = self._packed_string()
-                return Result(self._delete(), old)
+                return Result(self._delete(), old) if old else Result()
             case Add(kind, members, path):
                 added = Mark(*self._dot)
                 return Result(self._put(kind, path, {name: Node((added,)) for name in members}))
@@ -113,6 +128,8 @@ class Draft:
                 self._observe(members, precision)
             case Restore(content):
                 self._restore(content)
+            case Confirm():
+                self._confirm(operation)
         return Result()
 
     # -- the key as a whole ----------------------------------------------------------------------
@@ -126,23 +143,33 @@ class Draft:
 
     def _delete(self) -> int:
         existed = self.content is not None
-        self.content = None
-        self.is_changed |= existed
+        self.is_changed |= existed or bool(self.expired)
+        self.content, self.expired = None, []
         return int(existed)
 
     def _set_text(self, setting: SetText) -> Result:
         packed = self._packed_string() if setting.returns_old else b""
-        old = self.content
+        old, at_ms = self.content, self._instant_ms(setting)
         if setting.only_if == ("present" if old is None else "missing"):
             return Result(0, packed)
-        expires_at_ms = old.expires_at_ms if old and setting.keeps_expiry else setting.expires_at_ms
-        text = self._text(setting.text, old.root if old else Node())
-        self._replace(Kind.STRING, Node((text,)), expires_at_ms)
+        is_claim = setting.only_if == "missing"
+        if is_claim and at_ms is not None and at_ms <= self._now_ms:
+            return Result(0, packed)  # it would store nothing, so any number of clients would win
+        root = Node((self._text(setting.text, old.root if old else Node(), is_claim=is_claim),))
+        if not is_claim:
+            self.expired = []
+        if not setting.keeps_expiry:
+            self._replace(Kind.STRING, root, at_ms)
+        elif old is None or old.kind is Kind.STRING:
+            self._make(Kind.STRING).entries = root.entries
+        else:
+            self._replace(Kind.STRING, root, old.expires_at_ms)
         return Result(1, packed)
 
     def _restore(self, content: Content) -> None:
         if content.kind is Kind.OBJECT:
             raise _Refused(Refusal.WRONG_KIND, _PLAIN_OBJECT)
+        self.expired = []
         self._replace(content.kind, self._copy(content.root), content.expires_at_ms)
 
     def _copy(self, node: Node) -> Node:
@@ -157,9 +184,15 @@ class Draft:
         return Node(entries, {name: self._copy(child) for name, child in node.children.items()})
 
     def _replace(self, kind: Kind, root: Node, expires_at_ms: int | None) -> None:
-        after_ms = 0 if self.content is None else self.content.created_at_ms + 1
-        self.content = Content(kind, root, max(self._now_ms, after_ms))
-        self._expire(self.content, expires_at_ms)
+        self._expire(self._begin(kind, root), expires_at_ms)
+
+    def _begin(self, kind: Kind, root: Node) -> Content:
+        """A new life, later than the one that it replaces and than the end of the expired ones."""
+        after_ms = [life.expires_at_ms or 0 for life in self.expired]
+        if self.content is not None:
+            after_ms.append(self.content.created_at_ms + 1)
+        self.content = Content(kind, root, max([self._now_ms, *after_ms]))
+        return self.content
 
     def _touch(self, touch: Touch) -> Result:
         """Entries keep their dots, so a touch undoes no concurrent delete or assignment."""
@@ -168,10 +201,8 @@ class Draft:
             return Result()
         if self.content.kind is Kind.OBJECT:
             raise _Refused(Refusal.WRONG_KIND, _PLAIN_OBJECT)
-        old, new = (
-            math.inf if instant is None else instant
-            for instant in (self.content.expires_at_ms, touch.expires_at_ms)
-        )
+        at_ms = self._instant_ms(touch)
+        old, new = self.content.end_ms, math.inf if at_ms is None else at_ms
         holds = {
             "lasting": old == math.inf,
             "expiring": old < math.inf,
@@ -180,14 +211,31 @@ class Draft:
         }
         if not all(holds[condition] for condition in touch.only_if):
             return Result(0, packed)
-        self._expire(self.content, touch.expires_at_ms)
+        self._expire(self.content, at_ms)
         return Result(1, packed)
+
+    def _instant_ms(self, naming: SetText | Touch) -> int | None:
+        return naming.expires_at_ms if naming.ttl_ms is None else self._now_ms + naming.ttl_ms
 
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
+        content.named_by = Naming(*self._dot, self._now_ms) if self._level >= 3 else None
         if at_ms is not None and at_ms <= self._now_ms:
-            self.content = None
+            self._delete()
+
+    def _confirm(self, won: Confirm) -> None:
+        for life in filter(None, (*self.expired, self.content)):
+            for node in (life.root, *life.root.below()):
+                claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
+                if (claim := claims.pop((won.actor, won.counter), None)) is None:
+                    continue
+                others = (entry for entry in node.entries if not is_pending(entry))
+                node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
+                naming = life.named_by
+                if node is life.root and naming and (naming.actor, naming.counter) in claims:
+                    life.expires_at_ms = won.expires_at_ms
+                    life.named_by = Naming(*self._dot, life.created_at_ms)
 
     # -- entries ---------------------------------------------------------------------------------
 
@@ -206,18 +254,20 @@ class Draft:
         return number + by
 
     def _assign(self, assign: Assign) -> int:
-        old = self._find(assign.kind, assign.path).children
+        old, is_claim = self._find(assign.kind, assign.path).children, assign.only_if_missing
         fields = {
-            name: Node((self._text(text, old.get(name) or Node()),))
+            name: Node((self._text(text, old.get(name) or Node(), is_claim=is_claim),))
             for name, text in assign.texts.items()
-            if not (assign.only_if_missing and name in old)
+            if not (is_claim and name in old)
         }
         return self._put(assign.kind, assign.path, fields)
 
-    def _text(self, text: bytes, old: Node) -> Text:
+    def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
         """A text that is later than the one it replaces, and so than those which that one hid."""
-        times_ms = [entry.time_ms + 1 for entry in old.entries if type(entry) is Text]
-        return Text(*self._dot, max([self._now_ms, *times_ms]), text)
+        times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
+        made = Claim if is_claim and self._level >= 3 else Text
+        self.has_claims |= made is Claim
+        return made(*self._dot, max([self._now_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
         """Replace children. Returns how many did not exist."""
@@ -241,13 +291,27 @@ class Draft:
                 shown = name.decode(errors="replace")
                 raise _Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
         present = [name for name in dict.fromkeys(remove.names) if name in children]
-        for name in present:
-            if self._context is None or not _spare(children[name], self._context):
-                del children[name]
-        if present:
-            self.is_changed = True
-            self._drop_if_empty(remove.kind, remove.path)
+        for life in (*self.expired, self.content):
+            if life is not None and life.kind is remove.kind:
+                self._remove_from(life.root, remove.path, remove.names)
+        self.expired = [life for life in self.expired if life.root.exists]
+        if self.content is not None and not self.content.root.exists:
+            self.content = None
         return sum(name not in children for name in present)
+
+    def _remove_from(self, node: Node, path: Path, names: Iterable[bytes]) -> None:
+        """Remove children of the node at a path, and the nodes on it of which nothing is left."""
+        if path:
+            if (child := node.children.get(path[0])) is not None:
+                self._remove_from(child, path[1:], names)
+                if not child.exists:
+                    del node.children[path[0]]
+            return
+        for name in names:
+            if name in node.children:
+                self.is_changed = True
+                if self._context is None or not _spare(node.children[name], self._context):
+                    del node.children[name]
 
     # -- nodes -----------------------------------------------------------------------------------
 
@@ -267,20 +331,12 @@ class Draft:
     def _make(self, kind: Kind, path: Path = ()) -> Node:
         """The node at a path, for the caller to put something into."""
         if self.content is None:
-            self.content = Content(kind, Node(), self._now_ms)
+            self._begin(kind, Node())
         node = self._find(kind)
         for name in path:
             node = node.children.setdefault(name, Node())
         self.is_changed = True
         return node
-
-    def _drop_if_empty(self, kind: Kind, path: Path) -> None:
-        while not self._find(kind, path).exists:
-            if not path:
-                self.content = None
-                return
-            del self._find(kind, path[:-1]).children[path[-1]]
-            path = path[:-1]
 
 
 def _spare(node: Node, context: Context) -> bool:

@@ -1,28 +1,36 @@
-"""The one join of all data types: an entry survives unless a sibling has seen its dot and lacks it.
-
-This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free replicated set",
-2012). A removal needs no record of its own, and an add that it has not seen survives it.
+"""What the siblings of a data type add up to: their lives, and when each of those expires.
 
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
-commutative, associative and idempotent because that merge is.
+commutative, associative and idempotent because that merge is. `trees.py` joins the entries.
 
-Time only hides. First the join chooses among concurrent kinds and texts, and only then it drops
-each entry whose holders have all expired. The other way round, an expiry would uncover an older
-value.
+Time only hides. An update that finds its key expired begins a new *life*, and keeps the old one
+beside it (`updates.py`), since another replica may have extended that. Three rules follow:
+
+1. Lives that overlap in time are one life. So an extension that arrives late joins the old life
+   and the new one, as if the key had never expired.
+2. The expiry of a life is a register with a dot. An update that names an expiry replaces the one
+   that it has seen. An update that names none has no say.
+3. Of concurrent expiries the longest counts, but first those of lives of which something is left.
+   So an assignment or claim that loses does not pass its expiry on to the one that is shown.
+
+Versions of level 2 have no register. Among themselves they keep their rule: an entry expires with
+the last version that has it.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
 
 from dynamo.core import expiry
-from dynamo.core.datatypes import hyperloglog
-from dynamo.core.datatypes.content import Content, Entry, Kind, Node, Run, Sketch, Text
-from dynamo.core.datatypes.versions import Version, to_version
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.datatypes.content import Content, Kind, Node
+from dynamo.core.datatypes.trees import Joined, Trees, is_pending, overlaid
+from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
+from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
 
-_NOTHING = Node()
-_BEFORE_ANY_EXPIRY_MS = -1
+SKEW_MS: Final = 1000
+"""A life that begins up to so far ahead shows that this node is behind, so the one before has
+ended. If it begins later, its writer's clock was wrong, and the one before goes on."""
 
 
 def values_of(state: Siblings) -> list[Value]:
@@ -43,6 +51,15 @@ def holds_datatype(state: Siblings) -> bool:
     return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
+def versions_of(values: Sequence[Value]) -> list[Version]:
+    """Those of these siblings that belong to a data type.
+
+    Raises:
+        CodecError: one is malformed.
+    """
+    return [to_version(value) for value in values if value.datatype_state]
+
+
 def content_of(values: Sequence[Value], now_ms: int) -> Content | None:
     """What a key with these siblings holds, as the caller's own copy; None if nothing.
 
@@ -51,104 +68,148 @@ def content_of(values: Sequence[Value], now_ms: int) -> Content | None:
     Raises:
         CodecError: a value is malformed.
     """
-    joined = join([to_version(value) for value in values if value.datatype_state], now_ms)
-    return joined or object_in(values, now_ms)
+    return join(versions_of(values), now_ms) or object_in(values, now_ms)
+
+
+def time_for(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:
+    """The time by which to judge these siblings. It is 0, and not asked for, if none expires."""
+    return cluster_ms() if any(first_expiry_ms(one) is not None for one in values) else 0
 
 
 def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
     """What stands for the plain objects among these siblings; None if none is alive."""
-    ends = [_end(value) for value in values if not value.datatype_state and value.is_alive(now_ms)]
-    return Content(Kind.OBJECT, Node(), 0, _instant(max(ends))) if ends else None
+    ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
+    if not ends:
+        return None
+    return Content(Kind.OBJECT, Node(), 0, None if None in ends else max(filter(None, ends)))
 
 
 def join(versions: Sequence[Version], now_ms: int) -> Content | None:
     """The content that concurrent versions add up to at this time; None if nothing is left."""
-    contents = [content for _, content in versions if content is not None]
-    if len(versions) == len(contents) == 1:
-        return contents[0] if now_ms < _end(contents[0]) else None
-    contents.sort(key=lambda content: (content.created_at_ms, content.kind), reverse=True)
-    has_one_kind = len({content.kind for content in contents}) == 1
-    for newest in contents:
-        if has_one_kind or _Join(versions, _BEFORE_ANY_EXPIRY_MS).content(newest):
-            return _Join(versions, now_ms).content(newest)
-    return None
+    lives = lives_of(versions, now_ms)
+    return lives[-1] if lives and now_ms < lives[-1].end_ms else None
 
 
-def has_removed(seen: Context, entry: Entry) -> bool:
-    """Whether a version that has seen these dots, and lacks the entry, has removed it."""
-    return seen.get(entry.actor, 0) >= entry.counter
+def lives_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
+    """The lives of concurrent versions, oldest first. All but the last have expired."""
+    if len(versions) == 1 and len(versions[0].lives) < 2:
+        return list(versions[0].lives)
+    if all(version.level < 3 for version in versions):
+        return [life] if (life := _Lives(versions).as_at_level_2(now_ms)) else []
+    lives = _Lives(versions).one_after_the_other()
+    if lives and _began_ms(lives[-1]) > now_ms + SKEW_MS:
+        while len(lives) > 1 and now_ms < lives[-2].end_ms and lives[-2].kind is lives[-1].kind:
+            lives[-2:] = [_continued(*lives[-2:])]
+    return lives
 
 
-class _Join:
-    """Joins the trees of all versions, node by node. Lists have one item for each version."""
+def _continued(old: Content, new: Content) -> Content:
+    """A life, with the one that a fast clock has begun before its end."""
+    naming = new if new.named_by else old
+    root = overlaid(old.root, new.root)
+    return Content(old.kind, root, old.created_at_ms, naming.expires_at_ms, naming.named_by)
 
-    def __init__(self, versions: Sequence[Version], now_ms: int) -> None:
-        self._versions = versions
-        self._now_ms = now_ms
-        self._ends = [0 if content is None else _end(content) for _, content in versions]
-        self._shown_until: float = 0
 
-    def content(self, newest: Content) -> Content | None:
-        """The join of the versions of this kind. The others only remove."""
-        roots = [
-            content.root if content is not None and content.kind is newest.kind else _NOTHING
-            for _, content in self._versions
-        ]
-        root = self._node(roots)
-        if not root.exists:
+class _Rank(NamedTuple):
+    """Of concurrent expiries, the highest counts.
+
+    Attributes:
+        has_not_lost: it is not that of a claim which has lost.
+        has_say: an update has named it, and none has replaced it.
+        is_shown: something is left of its life.
+    """
+
+    has_not_lost: bool
+    has_say: bool
+    is_shown: bool
+    end_ms: float
+    dot: tuple[bytes, int] = (b"", 0)
+
+
+class _Lives:
+    """The lives of all versions, by their beginnings. A life is named by its place among them."""
+
+    def __init__(self, versions: Sequence[Version]) -> None:
+        owned = [(life, at) for at, version in enumerate(versions) for life in version.lives]
+        owned.sort(key=lambda one: _began_ms(one[0]))
+        self._lives = [life for life, _ in owned]
+        self._levels = [versions[at].level for _, at in owned]
+        seen = [version.seen for version in versions]
+        self._trees = Trees(seen, [at for _, at in owned], [life.root for life in self._lives])
+
+    def one_after_the_other(self) -> list[Content]:
+        """Each stretch of overlapping lives as one, if anything is left of it."""
+        ended: list[Content | None] = []
+        first = 0
+        for at in range(1, len(self._lives)):
+            began_ms = _began_ms(self._lives[at])
+            if began_ms == _began_ms(self._lives[at - 1]):
+                continue
+            life, until_ms = self._as_one(range(first, at))
+            if until_ms <= began_ms:
+                ended.append(life)
+                first = at
+        last, _ = self._as_one(range(first, len(self._lives)))
+        return [*filter(None, (*ended, last))]
+
+    def as_at_level_2(self, now_ms: int) -> Content | None:
+        """All as one life, without the entries that only expired versions have."""
+        lives = self._lives
+        if (found := self._of_newest_kind(range(len(lives)))) is None:
             return None
-        return Content(newest.kind, root, newest.created_at_ms, _instant(self._shown_until))
+        chosen, (root, holders) = found
+        last = max((lives[at] for at in holders), key=lambda life: life.end_ms)
+        expired = [at for at in chosen if lives[at].end_ms <= now_ms]
+        if expired and now_ms < last.end_ms:
+            root = self._trees.join(chosen, expired).root
+        created_at_ms = max(lives[at].created_at_ms for at in chosen)
+        return Content(last.kind, root, created_at_ms, last.expires_at_ms)
 
-    def _node(self, nodes: list[Node]) -> Node:
-        if nodes.count(nodes[0]) == len(nodes):  # most members of a large set
-            return nodes[0] if self._shows(max(self._ends)) else _NOTHING
-        children = {}
-        for name in dict.fromkeys(name for node in nodes for name in node.children):
-            child = self._node([node.children.get(name, _NOTHING) for node in nodes])
-            if child.exists:
-                children[name] = child
-        survivors = _without_older_texts(self._survivors(nodes))
-        return Node(tuple(entry for entry, end in survivors if self._shows(end)), children)
+    def _as_one(self, stretch: range) -> tuple[Content | None, float]:
+        """The join of some lives, and the instant before which a further one overlaps it."""
+        if (found := self._of_newest_kind(stretch)) is None:
+            return None, -math.inf
+        chosen, (root, holders) = found
+        lives = self._lives
 
-    def _survivors(self, nodes: list[Node]) -> list[tuple[Entry, float]]:
-        """The entries that no version has removed, each with the time when all holders expire."""
-        copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
-        for at, node in enumerate(nodes):
-            for entry in node.entries:
-                name = entry.actor, entry.counter, type(entry).__name__
-                copies.setdefault(name, {})[at] = entry
-        survivors = []
-        for _, held in sorted(copies.items()):
-            entry = _latest(list(held.values()))
-            lacking = (seen for at, (seen, _) in enumerate(self._versions) if at not in held)
-            if not any(has_removed(seen, entry) for seen in lacking):
-                survivors.append((entry, max(self._ends[at] for at in held)))
-        return survivors
+        left = {(entry.actor, entry.counter) for entry in root.entries}
 
-    def _shows(self, end: float) -> bool:
-        """Whether what expires then is shown. The key lives as long as anything that it shows."""
-        self._shown_until = max(self._shown_until, end)
-        return self._now_ms < end
+        def rank(at: int) -> _Rank:
+            life, is_shown = lives[at], at in holders
+            if life.named_by is None:
+                return _Rank(True, is_shown and self._levels[at] < 3, is_shown, life.end_ms)
+            dot = life.named_by.actor, life.named_by.counter
+            claims = {(one.actor, one.counter) for one in life.root.entries if is_pending(one)}
+            having = [at for at, other in enumerate(lives) if other.named_by == life.named_by]
+            has_say = self._trees.survives(life.named_by, having)
+            return _Rank(dot in left or dot not in claims, has_say, is_shown, life.end_ms, dot)
 
+        best, winner = max((rank(at), at) for at in chosen)
+        life, created_at_ms = lives[winner], min(lives[at].created_at_ms for at in chosen)
+        named_by = life.named_by if best.has_say else None
+        # The expiry that has replaced one of these may be in a life that began later.
+        named_ms = [naming.at_ms + 1 for at in holders if (naming := lives[at].named_by)]
+        until_ms = max([life.end_ms, *named_ms])
+        return Content(life.kind, root, created_at_ms, life.expires_at_ms, named_by), until_ms
 
-def _latest(copies: list[Entry]) -> Entry:
-    """The merge of the copies of one entry. Only runs and sketches change."""
-    first = copies[0]
-    if type(first) is Sketch:
-        registers = [copy.registers for copy in copies if type(copy) is Sketch]
-        return Sketch(first.actor, first.counter, hyperloglog.union(registers))
-    return max(copies, key=lambda copy: copy.changes if type(copy) is Run else 0)
-
-
-def _without_older_texts(survivors: list[tuple[Entry, float]]) -> list[tuple[Entry, float]]:
-    texts = [entry for entry, _ in survivors if type(entry) is Text]
-    newest = max(texts, key=lambda text: (text.time_ms, text.actor, text.counter), default=None)
-    return [(entry, end) for entry, end in survivors if type(entry) is not Text or entry is newest]
+    def _of_newest_kind(self, stretch: range) -> tuple[list[int], Joined] | None:
+        """The lives of the latest kind of which anything is left, and their join."""
+        lives = [self._lives[at] for at in stretch]
+        if len({life.kind for life in lives}) > 1:
+            lives.sort(key=_rank_of_kind, reverse=True)
+        for kind in dict.fromkeys(life.kind for life in lives):
+            chosen = [at for at in stretch if self._lives[at].kind is kind]
+            if (joined := self._trees.join(chosen)).root.exists:
+                return chosen, joined
+        return None
 
 
-def _end(expiring: Content | Value) -> float:
-    return math.inf if expiring.expires_at_ms is None else expiring.expires_at_ms
+def _began_ms(life: Content) -> float:
+    """A life begins before it ends, whatever the clock of its creator said."""
+    return min(life.created_at_ms, life.end_ms - 1)
 
 
-def _instant(end: float) -> int | None:
-    return None if end == math.inf else int(end)
+def _rank_of_kind(life: Content) -> tuple[bool, int, Kind]:
+    """A life that has only pending claims hides no other."""
+    entries = (entry for node in (life.root, *life.root.below()) for entry in node.entries)
+    return not all(map(is_pending, entries)), life.created_at_ms, life.kind

@@ -26,7 +26,7 @@ class _Operation(Struct, frozen=True, array_like=True, tag=True):
 
 
 class Look(_Operation, frozen=True):
-    """Changes nothing. Result: `found`, the key as the operations before have left it."""
+    """Changes nothing. Result: `found` as the operations before have left it, and the time."""
 
 
 class SetText(_Operation, frozen=True):
@@ -37,6 +37,7 @@ class SetText(_Operation, frozen=True):
         expires_at_ms: by the cluster's time; None if never.
         keeps_expiry: the expiry of the replaced key counts instead.
         returns_old: the key must be a string or missing, and the result has it in `found`.
+        ttl_ms: see `Touch`.
     """
 
     text: bytes
@@ -44,10 +45,11 @@ class SetText(_Operation, frozen=True):
     expires_at_ms: int | None = None
     keeps_expiry: bool = False
     returns_old: bool = False
+    ttl_ms: int | None = None
 
 
 class Append(_Operation, frozen=True):
-    """Assigns a string its text and this one. Result: the new length."""
+    """Appends to a string. Result: the new length."""
 
     text: bytes
 
@@ -67,11 +69,14 @@ class Touch(_Operation, frozen=True):
         expires_at_ms: by the cluster's time; None if never.
         only_if: all must hold. The key has no expiry, or has one; the new one is later, or sooner.
         returns_old: the key must be a string or missing, and the result has it in `found`.
+        ttl_ms: if given, the key expires so long after the update takes effect. Nodes of release
+            0.2.0 ignore it, so `expires_at_ms` has the instant by the sender's time.
     """
 
     expires_at_ms: int | None
     only_if: tuple[Literal["lasting", "expiring", "later", "sooner"], ...] = ()
     returns_old: bool = False
+    ttl_ms: int | None = None
 
 
 class Restore(_Operation, frozen=True):
@@ -136,6 +141,18 @@ class Observe(_Operation, frozen=True):
     precision: Annotated[int, Meta(ge=PRECISION_MIN, le=PRECISION_MAX)]
 
 
+class Confirm(_Operation, frozen=True):
+    """Marks the claims of the update with this dot as won, and drops their rivals.
+
+    Attributes:
+        expires_at_ms: as that update left it. It takes the place of a rival's.
+    """
+
+    actor: Actor
+    counter: int
+    expires_at_ms: int | None
+
+
 Operation: TypeAlias = (
     Look
     | SetText
@@ -150,6 +167,7 @@ Operation: TypeAlias = (
     | Remove
     | Keep
     | Observe
+    | Confirm
 )
 
 
@@ -195,6 +213,17 @@ class Result(Struct, frozen=True, array_like=True):
     def found(self) -> Content | None:
         """What the key held, for operations that tell it; None if it was missing."""
         return unpack_content(self.packed) if self.packed else None
+
+
+def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
+    """The touch that gives a key as long to live as this instant is away now."""
+    ttl_ms = None if expires_at_ms is None else max(expires_at_ms - now_ms, 1)
+    return Touch(expires_at_ms, ttl_ms=ttl_ms)
+
+
+def names_an_instant(operation: Operation) -> bool:
+    """Whether this needs the right time, whatever the key holds."""
+    return isinstance(operation, SetText | Touch) and operation.expires_at_ms is not None
 
 
 def has_one_winner(operation: Operation) -> bool:

@@ -1,13 +1,17 @@
 """A data type as one sibling of a key: an ordinary `Value`, so replication need not know of it.
 
-    datatype_state   msgpack: the dots that its writer had seen, as a map from actor to counter
-    body             msgpack: the `Content`; empty in a tombstone
+                     level 2, and tombstones        level 3
+    datatype_state   the dots that its writer had   an array: the same, and the earliest instant at
+                     seen, by actor                 which one of its lives expires
+    body             the `Content`, or nothing      an array: a `Content` for each life
+
+Both are MessagePack. The value expires with the last of its lives.
 
 A value without `datatype_state` is a plain object, whatever its bucket and its content type.
 """
 
-from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -17,7 +21,11 @@ from dynamo.core.siblings import Context
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
+LIVES_MAX: Final = 9
+"""Of one version: the current life, and the expired ones that may still be extended."""
+
 _T = TypeVar("_T")
+_PAIR: Final = b"\x92"  # begins an array of two items
 
 pack = msgspec.msgpack.Encoder().encode
 
@@ -37,6 +45,11 @@ def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
 
 unpack_content = unpacker(Content, "the content of a data type")
 _unpack_seen = unpacker(dict[Actor, int], "the clock of a data type")
+_unpack_state = unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
+_unpack_lives: Callable[[bytes], list[Content]] = unpacker(
+    Annotated[list[Content], msgspec.Meta(min_length=1, max_length=LIVES_MAX)],  # type: ignore[arg-type]
+    "the lives of a data type",
+)
 
 
 class Version(NamedTuple):
@@ -45,23 +58,32 @@ class Version(NamedTuple):
     Attributes:
         seen: the key's clock when it was written. It has removed each entry that this covers and
             that it lacks.
-        content: None in a tombstone.
+        lives: oldest first; none in a tombstone, and one at level 2.
+        level: whose rules its writer followed.
     """
 
     seen: Context
-    content: Content | None
+    lives: Sequence[Content] = ()
+    level: int = 2
 
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, content = version
+    seen, lives, level = version
+    if not lives:
+        body, state = b"", pack(dict(seen))
+    elif level < 3:
+        body, state = pack(lives[-1]), pack(dict(seen))
+    else:
+        first = min(lives, key=_end_ms)
+        body, state = pack(lives), pack((dict(seen), first.expires_at_ms))
     return Value(
-        body=b"" if content is None else pack(content),
+        body=body,
         content_type="",
         modified_at_ms=now_ms,
-        expires_at_ms=None if content is None else content.expires_at_ms,
-        datatype_state=pack(dict(seen)),
-        deleted=content is None,
+        expires_at_ms=max(lives, key=_end_ms).expires_at_ms if lives else None,
+        datatype_state=state,
+        deleted=not lives,
     )
 
 
@@ -71,8 +93,32 @@ def to_version(value: Value) -> Version:
     Raises:
         CodecError: the value is none of a data type.
     """
-    content = None
-    if not value.deleted:
-        content = unpack_content(value.body)
-        content.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
-    return Version(_unpack_seen(value.datatype_state), content)
+    if value.deleted:
+        return Version(_unpack_seen(value.datatype_state))
+    if (level := level_of(value)) < 3:
+        seen, lives = _unpack_seen(value.datatype_state), [unpack_content(value.body)]
+    else:
+        (seen, _), lives = _unpack_state(value.datatype_state), _unpack_lives(value.body)
+    last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
+    last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
+    return Version(seen, lives, level)
+
+
+def level_of(value: Value) -> int:
+    """The level of a cluster that can store this value of a data type."""
+    return 3 if value.datatype_state[:1] == _PAIR else 2
+
+
+def first_expiry_ms(value: Value) -> int | None:
+    """The earliest instant at which anything in a value expires. Decodes no body.
+
+    Raises:
+        CodecError: the value is malformed.
+    """
+    if value.deleted or level_of(value) < 3:
+        return None if value.deleted else value.expires_at_ms
+    return _unpack_state(value.datatype_state)[1]
+
+
+def _end_ms(life: Content) -> float:
+    return life.end_ms

@@ -59,8 +59,7 @@ def check_join(values: Sequence[Value]) -> None:
     """Check siblings before they are joined, which looks for each entry in each of them."""
     versions, steps = [value for value in values if value.datatype_state], 0
     for value in versions:
-        content = to_version(value).content
-        nodes = [content.root] if content else []
+        nodes = [life.root for life in to_version(value).lives]
         for node in nodes:  # not `below`: the depth is not checked yet
             nodes += node.children.values()
             for entry in node.entries:

@@ -20,7 +20,7 @@ from dynamo.core import expiry
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value, is_of_level_2
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.versions import to_version
+from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
 from dynamo.core.quorum import Conflicts
@@ -70,6 +70,10 @@ def _checked(encoded: bytes, level: int) -> Siblings:
         raise CodecError("it has no value")
     check_join(values)
     for value in values:
+        if level_of(value) > max(level, 2):
+            raise CodecError(
+                f"its data type needs level {level_of(value)} (`dynamo cluster upgrade`)"
+            )
         _check_value(value)
     return state
 
@@ -80,9 +84,9 @@ def _check_value(value: Value) -> None:
         headers += "".join(text for entry in (*value.meta, *value.indexes) for text in entry)
     if "\r" in headers or "\n" in headers:
         raise CodecError("its metadata has a line break")
-    if value.datatype_state and (content := to_version(value).content) is not None:
+    for life in to_version(value).lives if value.datatype_state else ():
         try:
-            content.value  # noqa: B018  as a read would compute it
+            life.value  # noqa: B018  as a read would compute it
         except RecursionError as error:
             raise CodecError("its data type is nested too deeply") from error
 
@@ -115,7 +119,11 @@ def restored(
         # What the dump has not seen was written later, or restored from an older dump. It stays.
         is_newer = dumped.clock().covers(held.clock()) or _written_ms(dumped) > _written_ms(held)
         merged = _reissued(dumped, held.supersede(dumped.seen())) if is_newer else held
-    if _shows_value(merged, conflicts, now_ms):
+    # A delete holds also against values that it has not seen, unless the dump has seen the delete.
+    stays_deleted = not (
+        _shows_value(held, conflicts, now_ms) or dumped.clock().covers(held.clock())
+    )
+    if _shows_value(merged, conflicts, now_ms) and not stays_deleted:
         return "kept" if merged is held else "restored", merged
     if not undelete:
         return "deleted", None

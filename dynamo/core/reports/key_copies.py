@@ -151,7 +151,8 @@ def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> E
 
 def _sibling(value: Value, size_bytes: int, bytes_max: int, now_ms: int) -> Sibling:
     datatype = ""
-    if value.datatype_state and (content := to_version(value).content) is not None:
+    if value.datatype_state and (lives := to_version(value).lives):
+        content = lives[-1]
         value = rendered(value, content)
         size_bytes, datatype = len(value.body), content.kind.value
     is_whole = size_bytes <= bytes_max

@@ -18,9 +18,9 @@ from typing import Final
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
+from dynamo.core.deaths import is_dead
 from dynamo.core.dumps.buckets import selected
 from dynamo.core.dumps.contents import Cursor, Page, PageWanted
-from dynamo.core.expiry import is_dead
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.core.quorum import Conflicts
 from dynamo.core.reports.holdings import Hints

@@ -1,20 +1,24 @@
-"""Compares wall clocks with the other nodes, for the time by which values expire.
+"""Compares wall clocks with the other machines, for the time by which values expire.
 
-`core/cluster/clocks.py` has the rule. At level 1 nothing expires, and no node is asked.
+`core/cluster/clocks.py` has the rule. The time is right or it is not used: it is *in doubt* while
+the votes are tied, while a node that could be asked may still outvote this one, and after the own
+wall clock has jumped. A jump may be a wrong clock, or a suspend during which the monotonic clock
+stood still, so that all offsets are wrong. One answer of a peer tells which.
 """
 
 import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from dynamo.core.cluster.clocks import ANY_OFFSET, Offset, agreed_offset
+from dynamo.core.cluster.clocks import Agreement, Offset, agreement
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.node.tasks import woken
 from dynamo.rpc.messages.membership import AskTime, WallClock
 
 CHECK_S: Final = 1.0
@@ -27,24 +31,40 @@ PEERS_AT_ONCE: Final = 8
 KEPT_S: Final = 3600.0
 """How long the offset of a silent peer counts. Monotonic clocks drift by about 0.2 s meanwhile."""
 
+JUMP_MS: Final = 1000
+TIE_MS_MAX: Final = 2000
+
+_VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
+
+
+class _Heard(NamedTuple):
+    offset: Offset
+    at_s: float
+
 
 class ClusterTime(Part):
-    """The cluster time as this node knows it."""
+    """The cluster time as this node knows it. Instants are in milliseconds since 1970."""
 
     def __init__(
         self,
         view: ClusterView,
         send: Send,
-        clock_s: Callable[[], float],
+        stopwatch_s: Callable[[], float],
         wall_ms: Callable[[], int],
     ) -> None:
         self._view = view
         self._send = send
-        self._clock_s = clock_s
+        self._stopwatch_s = stopwatch_s
         self._wall_ms = wall_ms
-        self._offsets: dict[NodeId, Offset] = {}
-        self._heard_s: dict[NodeId, float] = {}
-        self._agreed = ANY_OFFSET
+        self._heard: dict[NodeId, _Heard] = {}
+        self._ask_again: set[NodeId] = set()
+        self._own_ms = self._own_offset_ms()  # that which goes with `_heard`
+        self._agreed = Agreement()
+        self._is_alone = True
+        self._doubt = ""
+        self._wake = asyncio.Event()
+        view.on_return.append(self._on_news)
+        view.on_placement.append(self._on_news)
 
     def handlers(self) -> Handlers:
         return {AskTime: answered_by(lambda _: WallClock(self._wall_ms()))}
@@ -58,44 +78,139 @@ class ClusterTime(Part):
                 "clock_offset_seconds",
                 "how far this node's wall clock is ahead of the cluster time",
                 lambda: round((self._wall_ms() - self.now_ms()) / 1000, 2),
-            )
+            ),
+            Gauge(
+                "clock_in_doubt",
+                "1 while this node refuses requests for keys with a TTL, since clocks disagree",
+                lambda: int(bool(self.doubt)),
+            ),
         ]
 
     def now_ms(self) -> int:
-        """The cluster time in milliseconds since 1970."""
-        low_ms, high_ms = self._agreed
-        clock_ms = 1000 * self._clock_s()
+        """The best guess, for reports and background work."""
+        low_ms, high_ms = self._agreed.offset
+        clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
+    def passed_ms(self) -> int:
+        """An instant that a majority of all machines has passed; 0 if too few are heard."""
+        if self._is_alone:
+            return self._wall_ms()
+        return int(max(1000 * self._stopwatch_s() + self._agreed.passed_ms, 0))
+
+    @property
+    def doubt(self) -> str:
+        """Why the time must not be used now; "" if it may."""
+        if self._heard and self._has_jumped(self._own_ms):
+            self._wake.set()
+            return "its clock has jumped, and no other node has confirmed the time yet"
+        return self._doubt
+
+    def sure_ms(self) -> int:
+        """The time by which to set an instant for a client, or to judge one.
+
+        Raises:
+            NotReady: it is in doubt.
+        """
+        if doubt := self.doubt:
+            raise NotReady(
+                f"a key with a TTL needs the time, and {self._view.me} does not know it: {doubt}"
+            )
+        return self.now_ms()
+
     async def step(self) -> None:
-        """Compare clocks, and pause."""
+        """Compare clocks, and pause until there is news."""
         await self.compare()
-        await asyncio.sleep(CHECK_S)
+        self._wake.clear()
+        await woken(self._wake, CHECK_S)
 
     async def compare(self) -> None:
-        """Ask the peers whose offsets are oldest, if they are due."""
-        view, now_s = self._view, self._clock_s()
-        if view.level < 2:
-            return
-        age_s = {node: now_s - self._heard_s.get(node, -math.inf) for node in sorted(view.peers())}
-        self._offsets = {
-            node: offset
-            for node, offset in self._offsets.items()
-            if age_s.get(node, math.inf) < KEPT_S
+        """Ask the peers that are due, first those whose answers are oldest."""
+        asked: set[NodeId] = set()
+        while len(asked) < PEERS_AT_ONCE and (due := self._due(asked)):
+            asked.update(due)
+            self._ask_again.difference_update(due)
+            await asyncio.gather(*map(self._ask, due))
+        self._count_votes()
+
+    def _on_news(self) -> None:
+        self._count_votes()
+        self._wake.set()
+
+    def _due(self, asked: set[NodeId]) -> list[NodeId]:
+        view, now_s, has_jumped = self._view, self._stopwatch_s(), self._has_jumped(self._own_ms)
+        heard_s = {
+            node: self._heard[node].at_s if node in self._heard else -math.inf
+            for node in sorted(self._voters().keys() & view.reachable - asked - {view.me})
         }
-        due = [node for node in age_s if node in view.reachable and age_s[node] >= INTERVAL_S]
-        due.sort(key=age_s.__getitem__, reverse=True)
-        await asyncio.gather(*map(self._ask, due[:PEERS_AT_ONCE]))
-        self._agreed = agreed_offset(self._offsets.values())
+        due = [
+            node
+            for node, at_s in heard_s.items()
+            if has_jumped or node in self._ask_again or now_s - at_s >= INTERVAL_S
+        ]
+        return sorted(due, key=heard_s.__getitem__)[:PEERS_AT_ONCE]
 
     async def _ask(self, node: NodeId) -> None:
-        sent_s = self._clock_s()
+        own_ms, sent_s = self._own_offset_ms(), self._stopwatch_s()
         try:
             clock = await call(self._send, node, AskTime(), CHECK_S)
         except DynamoError:
             return
-        self._heard_s[node] = came_s = self._clock_s()
+        came_s = self._stopwatch_s()
+        if self._has_jumped(own_ms):  # the answer may be from before a suspend
+            return
         # One more millisecond on each side, since all clocks count whole ones.
-        self._offsets[node] = Offset(
-            clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1
-        )
+        offset = Offset(clock.wall_ms - 1000 * came_s - 1, clock.wall_ms - 1000 * sent_s + 1)
+        before = self._heard.get(node)
+        has_moved = before is not None and offset.gap_ms(before.offset) > JUMP_MS
+        if self._has_jumped(self._own_ms) and (has_moved or before is None):
+            self._heard.clear()
+        elif has_moved:  # this machine may have been paused with both its clocks
+            self._ask_again = self._heard.keys() - {node}
+        self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
+        self._count_votes()
+
+    def _count_votes(self) -> None:
+        view, voters, now_s = self._view, self._voters(), self._stopwatch_s()
+        self._heard = {
+            node: heard
+            for node, heard in sorted(self._heard.items(), key=lambda one: one[1].at_s)
+            if node in voters and now_s - heard.at_s < KEPT_S
+        }
+        if not (self._heard and self._has_jumped(self._own_ms)):
+            self._own_ms = self._own_offset_ms()
+        votes = {voters[node]: heard.offset for node, heard in self._heard.items()}
+        if view.me in voters:
+            votes[voters[view.me]] = Offset(self._own_ms - 1, self._own_ms + 1)
+        machines = len(set(voters.values()))
+        self._is_alone = machines == 1 and view.me in voters
+        is_compared = bool(self._heard) and not self._is_alone
+        self._agreed = agreement(votes.values(), machines) if is_compared else Agreement()
+        self._doubt = ""
+        if self._agreed.tie_ms > TIE_MS_MAX:
+            self._doubt = (
+                f"half of the clocks that it knows are {self._agreed.tie_ms / 1000:.0f} s ahead of"
+                " the others; set the machines' clocks right, with NTP"
+            )
+        elif len(votes) < min(machines // 2 + 1, _VOTES_ENOUGH) and any(
+            machine not in votes for node, machine in voters.items() if node in view.reachable
+        ):
+            self._doubt = "it has not compared its clock with those of the others yet"
+
+    def _voters(self) -> dict[NodeId, str]:
+        """The machine of each member that holds data."""
+        view, placement = self._view, self._view.ring.placement
+        members = {view.me, *view.peers()}
+        if placement is None:
+            return {node: node for node in members}
+        return {
+            node: seat.machine or node
+            for node, seat in placement.members.items()
+            if seat.weight and node in members
+        }
+
+    def _own_offset_ms(self) -> float:
+        return self._wall_ms() - 1000 * self._stopwatch_s()
+
+    def _has_jumped(self, own_ms: float) -> bool:
+        return abs(self._own_offset_ms() - own_ms) > JUMP_MS

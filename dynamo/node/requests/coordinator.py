@@ -13,13 +13,14 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError, QuorumError
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.epochs import Epochs
@@ -62,6 +63,7 @@ class Coordinator:
         self,
         env: Environment,
         view: ClusterView,
+        time: ClusterTime,
         versions: VersionGenerator,
         replica: Replica,
         contexts: WholeContexts,
@@ -89,7 +91,7 @@ class Coordinator:
         self._writer = Writer(
             env, view, versions, replica, contexts, epochs, self._read_back, state_bytes_max
         )
-        self._updater = Updater(env, self._writer, versions, self.get, state_bytes_max)
+        self._updater = Updater(env, view, time, self._writer, versions, self.get, state_bytes_max)
 
     async def put(
         self,
@@ -271,7 +273,7 @@ class Coordinator:
             seen = await self._writer.whole(encode_key(key), context, write, deadline_s)
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
         if seen:
-            tombstone = to_value(Version(seen, None), tombstone.modified_at_ms)
+            tombstone = to_value(Version(seen), tombstone.modified_at_ms)
         remaining_s = max(deadline_s - self._clock_s(), 0.0)
         await self.put(
             key,

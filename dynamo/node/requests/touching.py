@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import holds_datatype
-from dynamo.core.datatypes.operations import Touch, Update
+from dynamo.core.datatypes.operations import Update, touch_from_now
 from dynamo.core.ids import Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.session_tokens import Session
@@ -42,7 +42,7 @@ async def touch(
     clock_s = asyncio.get_running_loop().time
     deadline_s = clock_s() + timeout_s
     read, write = quorums
-    pauses_s = list(PAUSES_S)
+    pauses_s, update = list(PAUSES_S), Update((touch_from_now(expires_at_ms, cluster_ms()),))
     while True:
         state = await coordinator.get(
             key, read, timeout_s=deadline_s - clock_s(), trace=trace, session=session
@@ -51,7 +51,7 @@ async def touch(
         if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
             return False
         if holds_datatype(state):  # an update would replace the dots that a touch names
-            update, left_s = Update((Touch(expires_at_ms),)), max(deadline_s - clock_s(), 0.0)
+            left_s = max(deadline_s - clock_s(), 0.0)
             _, [result], _ = await coordinator.update(
                 key, update, read, write, timeout_s=left_s, trace=trace, session=session
             )

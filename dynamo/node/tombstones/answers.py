@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
 from dynamo.core.codec import clock_of
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import decode_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView

@@ -77,7 +77,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
 from dynamo.core.reports.tombstones import TombstoneTally, WaitingKeys
 from dynamo.errors import DynamoError, StorageError

@@ -16,23 +16,27 @@ _CONDITIONS: Final[dict[bytes, Literal["lasting", "expiring", "later", "sooner"]
 }
 
 
+class Expiry(NamedTuple):
+    """The arguments of `Touch` and `SetText`. The default is none."""
+
+    at_ms: int | None = None
+    ttl_ms: int | None = None
+
+
 class Scale(NamedTuple):
     """How a command counts time: in which unit, and from now or from 1970."""
 
     unit_ms: int
     is_from_now: bool
 
-    def zero_ms(self, client: Client) -> int:
-        """The instant from which it counts."""
-        return client.api.cluster_ms() if self.is_from_now else 0
-
-    def instant_ms(self, client: Client, words: Words, time: bytes, *, least: int = 1) -> int:
-        """The instant that the argument `time` of a command names."""
+    def expiry(self, client: Client, words: Words, time: bytes, *, least: int = 1) -> Expiry:
+        """What the argument `time` of a command names."""
         count = integer(time)
-        at_ms = self.zero_ms(client) + count * self.unit_ms
-        if count < least or count * self.unit_ms not in NUMBERS or at_ms not in NUMBERS:
+        time_ms = count * self.unit_ms
+        at_ms = time_ms + client.api.cluster_ms() if self.is_from_now else time_ms
+        if count < least or time_ms not in NUMBERS or at_ms not in NUMBERS:
             raise Failure(f"ERR invalid expire time in '{words[0].lower().decode()}' command")
-        return max(at_ms, 0)
+        return Expiry(max(at_ms, 0), time_ms if self.is_from_now else None)
 
 
 EX: Final = Scale(1000, is_from_now=True)
@@ -53,9 +57,9 @@ def expire(scale: Scale) -> Planner:
             raise Failure("ERR NX and XX, GT or LT options at the same time are not compatible")
         if {b"GT", b"LT"} <= given:
             raise Failure("ERR GT and LT options at the same time are not compatible")
-        at_ms = scale.instant_ms(client, words, words[2], least=NUMBERS.start)
+        at_ms, ttl_ms = scale.expiry(client, words, words[2], least=NUMBERS.start)
         only_if = tuple(_CONDITIONS[word] for word in sorted(given))
-        return on_key(client, words[1], Touch(at_ms, only_if), number_of)
+        return on_key(client, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), number_of)
 
     return plan
 
@@ -73,7 +77,9 @@ def ttl(scale: Scale) -> Planner:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
                 return -2 if found is None else -1
-            left_ms = max(found.expires_at_ms - scale.zero_ms(client), 0)
+            # Inside an update, time stands still.
+            zero_ms = (outcome.number or client.api.cluster_ms()) if scale.is_from_now else 0
+            left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms
 
         return on_key(client, words[1], LOOK, render)

@@ -19,7 +19,7 @@ from dynamo.resp.commands.command import (
     pairs,
     reading,
 )
-from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT, Scale
+from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
 from dynamo.resp.replies import OK, Failure, Reply
 
 _SCALES: Final = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
@@ -40,12 +40,14 @@ strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 def set_(client: Client, words: Words) -> Plan:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
     chosen, time = _options(words[3:], _OF_SET)
+    at_ms, ttl_ms = _expiry(client, words, chosen, time)
     setting = SetText(
         words[2],
         only_if=_ONLY_IF.get(chosen.get("if")),
-        expires_at_ms=_instant_ms(client, words, chosen, time),
+        expires_at_ms=at_ms,
         keeps_expiry=chosen.get("expiry") == b"KEEPTTL",
         returns_old="get" in chosen,
+        ttl_ms=ttl_ms,
     )
     return on_key(client, words[1], setting, _text_of if setting.returns_old else _ok_if_set)
 
@@ -54,8 +56,9 @@ def setex(scale: Scale) -> Planner:
     """SETEX key time value, and PSETEX."""
 
     def plan(client: Client, words: Words) -> Plan:
-        at_ms = scale.instant_ms(client, words, words[2])
-        return on_key(client, words[1], SetText(words[3], expires_at_ms=at_ms), _ok_if_set)
+        at_ms, ttl_ms = scale.expiry(client, words, words[2])
+        setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
+        return on_key(client, words[1], setting, _ok_if_set)
 
     return plan
 
@@ -81,10 +84,10 @@ def getex(client: Client, words: Words) -> Plan:
     if not chosen:
         return get(client, words)
     try:
-        at_ms = _instant_ms(client, words, chosen, time)
+        at_ms, ttl_ms = _expiry(client, words, chosen, time)
     except Failure as failure:
         return if_present(Kind.STRING, failure, None)(client, words)
-    touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True)
+    touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
     return on_key(client, words[1], touch, _text_of)
 
 
@@ -130,10 +133,10 @@ def _options(words: Words, groups: Mapping[bytes, str]) -> tuple[dict[str, bytes
     return chosen, time
 
 
-def _instant_ms(
+def _expiry(
     client: Client, words: Words, chosen: Mapping[str, bytes], time: bytes | None
-) -> int | None:
-    return None if time is None else _SCALES[chosen["expiry"]].instant_ms(client, words, time)
+) -> Expiry:
+    return Expiry() if time is None else _SCALES[chosen["expiry"]].expiry(client, words, time)
 
 
 def _ok_if_set(outcome: Outcome) -> Reply:

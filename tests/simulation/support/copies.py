@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from dynamo.core.codec import clock_of
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.merkle import digest_of
 from dynamo.node.node import Node

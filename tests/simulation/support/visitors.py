@@ -20,7 +20,8 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.codec import decode_siblings
-from dynamo.core.expiry import is_dead, values_of
+from dynamo.core.deaths import is_dead
+from dynamo.core.expiry import values_of
 from dynamo.core.session_tokens import NEW
 from dynamo.core.siblings import EMPTY, Context, Siblings
 from dynamo.core.values import Value

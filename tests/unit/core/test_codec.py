@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from dynamo.core.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
+    UNDECIDED,
     VALUE_ENTRIES_MAX,
     clock_of,
     decode_clock,
@@ -416,6 +417,9 @@ def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
     values = [decode_value(value) for _, value in state.dots()]
     instants = [value.expires_at_ms for value in values if not value.deleted]
     wanted = None if None in instants or not values else max([1, *instants]) * bool(instants)
+    typed = [one for one in values if one.datatype_state and not one.deleted]
+    if None in instants and any(one.expires_at_ms is not None for one in typed):
+        wanted = UNDECIDED
     assert written_death_ms(encode_siblings(state)) == wanted
 
 

@@ -46,7 +46,7 @@ def claiming(siblings):
 
 def set_of(*members):
     root = Node((), {member: Node((Mark(A, 1),)) for member in members})
-    return to_value(Version({A: 1}, Content(Kind.SET, root)), 1)
+    return to_value(Version({A: 1}, [Content(Kind.SET, root)]), 1)
 
 
 def test_siblings_are_counted_before_they_are_decoded():
@@ -98,7 +98,7 @@ def test_siblings_that_would_take_long_to_join_are_refused():
         checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(2500)))], 2)
     sketch = Content(Kind.HLL, Node((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
-        checked_states([KEY], [state_of(to_value(Version({A: 1}, sketch), 1))], 2)
+        checked_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
 
 
 def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():

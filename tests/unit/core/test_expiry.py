@@ -8,7 +8,8 @@ import pytest
 from dynamo.api import views
 from dynamo.core import conflicts, touches
 from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.expiry import death_ms, expired_dots, is_dead, values_of
+from dynamo.core.deaths import death_ms, is_dead
+from dynamo.core.expiry import expired_dots, values_of
 from dynamo.core.ids import Actor
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import EMPTY, join_contexts

@@ -1,10 +1,12 @@
 """TTLs: which are allowed, and the instants that they give."""
 
+import math
+
 import pytest
 
 from dynamo.core.buckets.property_book import PropertyBook
 from dynamo.core.buckets.property_rules import creation_errors
-from dynamo.core.cluster.clocks import ANY_OFFSET, Offset, agreed_offset
+from dynamo.core.cluster.clocks import Offset, agreement
 from dynamo.core.ids import Bucket
 from dynamo.core.lifetimes import TTL_S_MAX, Lifetime
 
@@ -39,14 +41,15 @@ def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
 
 
 @pytest.mark.parametrize(
-    ("peers_ms", "agreed"),
+    ("votes_ms", "machines", "agreed"),
     [
-        ([], ANY_OFFSET),
-        ([900], ANY_OFFSET),
-        ([0, 900], (-1, 901)),
-        ([0, 0, 900], (-1, 901)),
-        ([-900, 0, 5, 900], (-1, 6)),
+        ([0], 3, ((-1, 1), 0, -math.inf)),
+        ([0, 900], 3, ((-1, 901), 898, -1)),
+        ([0, 5, 900], 3, ((4, 6), 0, 4)),
+        ([0, 5, 900], 5, ((4, 6), 0, -1)),
+        ([-900, 0, 0, 900], 4, ((-1, 1), 0, -1)),
+        ([0, 0, 900, 900], 4, ((-1, 901), 898, -1)),
     ],
 )
-def test_only_a_majority_of_all_clocks_limits_the_own(peers_ms, agreed):
-    assert agreed_offset([Offset(one - 1, one + 1) for one in peers_ms]) == agreed
+def test_only_a_majority_of_the_votes_limits_the_own_clock(votes_ms, machines, agreed):
+    assert agreement([Offset(one - 1, one + 1) for one in votes_ms], machines) == agreed

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dynamo.core.codec import decode_siblings, encode_siblings
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import EMPTY
 from dynamo.storage.engine import Put, Table

@@ -20,7 +20,7 @@ from typing import Any
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, encode_siblings
-from dynamo.core.expiry import is_dead
+from dynamo.core.deaths import is_dead
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.receipts import Account

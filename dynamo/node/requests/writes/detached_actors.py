@@ -31,11 +31,13 @@ class _Detached(NamedTuple):
         actor: the actor of their dots.
         state: encoded; without the values if the next write replaces them anyway.
         has_values: whether `state` includes the values.
+        is_sent_again: an update that changed nothing has sent this state too.
     """
 
     actor: Actor
     state: bytes
     has_values: bool
+    is_sent_again: bool = False
 
 
 class DetachedActors:
@@ -68,10 +70,12 @@ class DetachedActors:
         if before is None or not (replaces_all or before.has_values):
             # A new actor: a dot of the old one would declare the values gone that were not kept.
             before = _Detached(Actor(self._random_bytes(ACTOR_BYTES)), b"", True)
-        after = update(decode_siblings(before.state), before.actor)
+        state, actor = decode_siblings(before.state), before.actor
+        after = update(state, actor)
+        is_sent_again = after.entries.get(actor) == state.entries.get(actor)
         self.forget(key)
         kept = after.supersede(after.seen()) if replaces_all else after
-        detached = _Detached(before.actor, encode_siblings(kept), not replaces_all)
+        detached = _Detached(actor, encode_siblings(kept), not replaces_all, is_sent_again)
         self._writes[key] = detached
         self._bytes += _size(key, detached)
         while self._bytes > self._bytes_max:
@@ -89,7 +93,7 @@ class DetachedActors:
             False if a node may have stored it, because other detached writes of the key followed.
         """
         detached = self._writes.get(key)
-        if detached is None:
+        if detached is None or detached.is_sent_again:
             return False
         if detached.has_values and detached.state != state:
             return False

@@ -171,19 +171,16 @@ class VersionGenerator:
         Unless it `replaces_all`, its values stay in memory for the next change to start from.
         """
         self._on_detached(key)
-        encoded, has_minted = b"", False
+        encoded = b""
 
         def checked(state: Siblings, actor: Actor) -> Siblings:
-            nonlocal encoded, has_minted
+            nonlocal encoded
             after = update(state, actor, 0)
-            has_minted = after.entries.get(actor) != state.entries.get(actor)
             if encoded := encode_siblings(after):
                 check(encoded)
             return after
 
         self._detached.write(key, checked, replaces_all=replaces_all)
-        if not has_minted:  # it sends the earlier writes again, so none may be taken back
-            self._detached.forget(key)
         return encoded
 
     def take_back(self, key: bytes, state: bytes) -> bool:

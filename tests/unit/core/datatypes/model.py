@@ -2,6 +2,9 @@
 
 loose    no quorums: any replica takes any command; late messages, restarts, lost disks, collection
 strict   R = W = 2, one command at a time: the answers are those of a single copy
+sliding  as loose, and each update gives the key a TTL: while that never runs out, nothing is lost
+racing   updates of one state at one instant: only those that name an expiry have a say in it
+claims   the steps of SET NX in any order: the winner's value and expiry are shown
 
 Command `n` adds or assigns 4**n, so a number tells which commands it counts, and how often.
 """
@@ -15,6 +18,7 @@ from dynamo.core.datatypes.content import Kind, Mark, Run, Text
 from dynamo.core.datatypes.operations import (
     Add,
     Assign,
+    Confirm,
     Delete,
     Increment,
     Remove,
@@ -88,7 +92,8 @@ def is_dead(state, now_ms):
 class Replica:
     """`past` is the commands that it has heard of; unlike its state, it is never collected."""
 
-    def __init__(self, actors, skew_ms):
+    def __init__(self, actors, skew_ms, level=3):
+        self.level = level
         self.actors, self.skew_ms, self.state, self.past = actors, skew_ms, EMPTY, frozenset()
         self.restart()
 
@@ -98,10 +103,11 @@ class Replica:
     def take(self, state, past=frozenset()):
         self.state, self.past = self.state.merge(state), self.past | past
 
-    def run(self, operation, now_ms, context=None):
+    def run(self, operation, now_ms, context=None, *, settled_ms=0, touch=()):
         """Returns the dot of the write; None if there was none."""
-        before, update = self.state, Update((operation,), context)
-        after = updates.state_after_update(before, self.actor, self.floor, update, now_ms, 2**20)
+        before, update = self.state, Update((operation, *touch), context)
+        moment = updates.Moment(now_ms, now_ms, settled_ms, self.level)
+        after = updates.state_after_update(before, self.actor, self.floor, update, moment, 2**20)
         self.state, self.floor = after.state, self.floor + 1
         return None if after.state is before else (self.actor, after.state.seen()[self.actor])
 
@@ -123,7 +129,9 @@ def commands_in(content, by_dot):
 class Loose:
     def __init__(self, rng):
         self.rng, self.actors, self.now_ms = rng, itertools.count(1), 1000
-        self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1000))) for _ in range(3)]
+        self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1500))) for _ in range(3)]
+        for replica in self.replicas:
+            replica.level = rng.choice((2, 3, 3))
         self.names = rng.choice(MIXES)
         self.flying, self.history, self.by_dot = [], [], {}
         self.removed_by = defaultdict(set)
@@ -156,7 +164,7 @@ class Loose:
         command, context, seen = draw(self.rng, self.names, number, now_ms), None, at.past
         if command.name.startswith("remove") and self.rng.random() < 0.5:
             context, seen = read_at.state.seen(), at.past & read_at.past
-        dot = at.run(command.operation, now_ms, context)
+        dot = at.run(command.operation, now_ms, context, settled_ms=self.rng.choice((0, now_ms)))
         if dot is None:
             return
         for earlier in seen if command.replaces else ():
@@ -237,8 +245,11 @@ class SingleCopy:
 
 def strict(rng):
     actors, now_ms, single, by_dot = itertools.count(1), 1000, SingleCopy(), {}
-    replicas, names = [Replica(actors, 0) for _ in range(3)], rng.choice(MIXES[:-1])
+    replicas, names = [Replica(actors, 0, 2) for _ in range(3)], rng.choice(MIXES[:-1])
+    upgrade_at = rng.randrange(-STEPS, 2 * STEPS)
     for number in range(STEPS):
+        for replica in replicas:
+            replica.level = 2 + (number >= upgrade_at)
         at, asked = rng.sample(replicas, 2)
         told = rng.choice([other for other in replicas if other is not at])
         now_ms += rng.choice((0, 0, 1, 15))
@@ -246,7 +257,7 @@ def strict(rng):
             at.restart()
         command = draw(rng, names, number, now_ms)
         at.take(asked.state)
-        by_dot[at.run(command.operation, now_ms)] = number
+        by_dot[at.run(command.operation, now_ms, settled_ms=rng.choice((0, now_ms)))] = number
         told.take(at.state)
         single.run(command, number, now_ms)
         whole = replicas[0].state.merge(replicas[1].state).merge(replicas[2].state)
@@ -259,3 +270,104 @@ def strict(rng):
             found = commands_in(content, by_dot), content and content.expires_at_ms
             if found != (set(single.held.values()), single.expires_at_ms):
                 raise Broken("a read differs from that of a single copy")
+
+
+TTL_MS = 100
+
+
+def sliding(rng):
+    actors, now_ms, by_dot = itertools.count(1), 1000, {}
+    replicas = [Replica(actors, 0) for _ in range(3)]
+    names, expected, members = rng.choice((["increment"], ["add", "add", "remove"])), set(), {}
+    for number in range(STEPS // 2):  # so few that no replica has too many lives
+        now_ms += rng.choice((1, TTL_MS // 2, TTL_MS - 1))
+        at, name, settled_ms = rng.choice(replicas), rng.choice(names), 0
+        if rng.random() < 0.25:
+            read_at = rng.choice((replicas, rng.sample(replicas, 1)))
+            for other in read_at:
+                at.take(other.state)
+            settled_ms = now_ms if read_at is replicas else 0
+        touch, own = [Touch(now_ms + TTL_MS)], b"%d" % number
+        operation = Add(Kind.SET, (own,)) if len(names) > 1 else Increment(Kind.STRING, 4**number)
+        by_dot[at.run(operation, now_ms, settled_ms=settled_ms, touch=touch)] = number
+        expected.add(members.setdefault(own, number))
+        if name == "remove" and (others := sorted({*read(at.state, now_ms).value} - {own})):
+            member = rng.choice(others)
+            at.run(Remove(Kind.SET, (member,)), now_ms, settled_ms=settled_ms)
+            expected.discard(members[member])
+    shown = commands_in(read(merged(replicas), now_ms), by_dot)
+    if shown != expected:
+        raise Broken("a removed value is back" if shown - expected else "an addition is lost")
+
+
+def merged(replicas):
+    return replicas[0].state.merge(replicas[1].state).merge(replicas[2].state)
+
+
+def racing(rng):
+    actors, now_ms = itertools.count(1), 1000
+    replicas = [Replica(actors, 0) for _ in range(3)]
+    if rng.random() < 0.7:
+        replicas[0].level = rng.choice((2, 3))
+        replicas[0].run(SetText(b"0", expires_at_ms=rng.choice((None, 1500))), now_ms - 10)
+        replicas[0].level = 3
+        for other in replicas:
+            other.take(replicas[0].state)
+    named = set()
+    for number, at in enumerate(replicas):
+        at_ms = rng.choice((None, 1100 + number, 1900 + number))
+        naming = SetText(b"%d" % 4**number, expires_at_ms=at_ms), Touch(at_ms)
+        silent = Increment(Kind.STRING, 1), SetText(b"0", keeps_expiry=True)
+        operation = rng.choice((*naming, *silent))
+        if at.run(operation, now_ms + rng.randrange(3)) and operation in naming:
+            named.add(at_ms)
+    if named and read(merged(replicas), now_ms + 3).expires_at_ms not in named:
+        raise Broken("an update without a TTL has changed the expiry")
+
+
+def claims(rng):
+    actors, clock, winners = itertools.count(1), [1000], []
+    replicas = [Replica(actors, 0) for _ in range(3)]
+
+    def claim(at, text):
+        others = [other for other in replicas if other is not at]
+        found = at.state.merge(rng.choice(others).state)
+        yield
+        at.take(found)
+        until_ms = clock[0] + rng.choice((20, 60, 200))
+        dot = at.run(SetText(text, "missing", until_ms), clock[0], settled_ms=0)
+        written = at.state
+        yield
+        rng.choice(others).take(written)
+        yield
+        found = at.state.merge(rng.choice(others).state)
+        if dot is None or any(
+            a != at.actor and n > written.seen().get(a, 0) for a, n in found.seen().items()
+        ):
+            return
+        yield
+        at.run(Confirm(*dot, until_ms), clock[0])
+        rng.choice(others).take(at.state)
+        winners.append((text, until_ms))
+
+    def meddle():
+        for _ in range(3):
+            yield
+            one, other = rng.sample(replicas, 2)
+            one.take(other.state)
+            one.run(Increment(Kind.STRING, 0), clock[0]) if read(one.state, clock[0]) else None
+
+    running = [claim(at, b"%d" % 4**number) for number, at in enumerate(replicas)]
+    running += [meddle()] * (rng.random() < 0.3)
+    while running:
+        clock[0] += rng.choice((0, 1, 1, 15))
+        if next(step := rng.choice(running), "ended") == "ended":
+            running.remove(step)
+        holders = [(text, until_ms) for text, until_ms in winners if clock[0] < until_ms]
+        if len(holders) > 1:
+            raise Broken("a lease has two holders")
+        for text, until_ms in holders:
+            for one, other in itertools.combinations(replicas, 2):
+                content = read(one.state.merge(other.state), clock[0])
+                if content is None or content.value != text or content.expires_at_ms != until_ms:
+                    raise Broken("a claim that lost has replaced the winner")

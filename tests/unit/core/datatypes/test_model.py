@@ -12,7 +12,9 @@ from tests.search import sized
 from tests.unit.core.datatypes import model
 
 
-@pytest.mark.parametrize("world", [model.loose, model.strict])
+@pytest.mark.parametrize(
+    "world", [model.loose, model.strict, model.sliding, model.racing, model.claims]
+)
 def test_no_rule_is_broken(world):
     for seed in range(sized(60, thorough=5000)):
         world(Random(seed))
@@ -27,6 +29,10 @@ def test_no_rule_is_broken(world):
         (bugs.runs_move, model.loose, "is back"),
         (bugs.replaces_what_the_client_saw, model.loose, "is lost"),
         (bugs.a_delete_wins, model.strict, "differs"),
+        (bugs.time_removes, model.sliding, "is lost"),
+        (bugs.removals_spare_expired_lives, model.loose, "is back"),
+        (bugs.the_longer_life_wins, model.racing, "changed the expiry"),
+        (bugs.the_latest_claim_wins, model.claims, "replaced the winner|two holders"),
     ],
 )
 def test_a_wrong_rule_is_found(bug, world, rule):

@@ -25,7 +25,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Update,
 )
-from dynamo.core.datatypes.updates import MEMBERS_MAX, state_after_update
+from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
 from dynamo.core.datatypes.versions import unpack_content
 from dynamo.core.expiry import expired_dots
 from dynamo.core.siblings import EMPTY
@@ -40,9 +40,9 @@ class Copy:
     def __init__(self, name=b"a", state=EMPTY):
         self.actor, self.state = name * 8, state
 
-    def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, **options):
-        update = Update(operations, **options)
-        self.updated = state_after_update(self.state, self.actor, 0, update, now_ms, bytes_max)
+    def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, level=3, **options):
+        update, moment = Update(operations, **options), Moment(now_ms, now_ms, 0, level)
+        self.updated = state_after_update(self.state, self.actor, 0, update, moment, bytes_max)
         self.state = self.updated.state
         return [result.refusal or result.number for result in self.updated.results]
 
@@ -237,7 +237,7 @@ def test_only_the_shortest_form_of_a_number_is_one(text):
 
 def test_damaged_content_is_a_codec_error_or_other_content():
     copy, rng = Copy(), Random(2)
-    copy.run(Add(MAP, (b"x",), (b"s_set",)), Increment(MAP, 1, (b"n_counter",)))
+    copy.run(Add(MAP, (b"x",), (b"s_set",)), Increment(MAP, 1, (b"n_counter",)), level=2)
     [value] = values_of(copy.state)
     refused = 0
     for _ in range(500):
@@ -267,7 +267,7 @@ def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
     removing.run(Add(SET, (b"removed", b"kept")))
     adding = Copy(b"b", removing.state)
     removing.run(Remove(SET, (b"removed",)), Touch(NOW_MS + 1))
-    adding.run(Add(SET, (b"new",)))
+    adding.run(Add(SET, (b"new",)), Touch(None))
     state = removing.merged(adding).state
     state = state.supersede(expired_dots(state, lambda: NOW_MS + 1))
     assert content_of(values_of(state), NOW_MS + 1).value == [b"kept", b"new"]

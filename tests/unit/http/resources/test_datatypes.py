@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import DEPTH_MAX
-from dynamo.core.datatypes.updates import MEMBERS_MAX, state_after_update
+from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
@@ -100,7 +100,7 @@ def test_any_json_is_refused_or_makes_a_key_of_the_bucket_s_kind(kind, said):
         update = parse_update(json.dumps(said).encode(), Kind(kind), 4)
     except BadRequest:
         return
-    state = state_after_update(EMPTY, b"a" * 8, 0, update, 0, 2**20).state
+    state = state_after_update(EMPTY, b"a" * 8, 0, update, Moment(0, 0, 0, 3), 2**20).state
     assert content_of(values_of(state), 0).kind == kind
 
 
@@ -154,14 +154,6 @@ async def test_a_ttl_stays_through_updates_and_a_touch_changes_it():
         assert 490 < await left_s() <= 500
         await keys.post("counter", 1, "ttl_s=0")
         assert (await left_s(), (await keys.read("counter"))["value"]) == (float("inf"), 3)
-
-
-async def test_an_update_whose_ttl_passes_on_its_way_still_tells_its_result(monkeypatch):
-    monkeypatch.setattr("dynamo.api.datatypes.expires_at_ms", lambda *_: 1)
-    async with typed() as keys:
-        told = await keys.post("counter", 5, "ttl_s=1&returnbody=true")
-        assert (told.status, json.loads(told.body).get("value")) == (200, 5)
-        assert (await keys.get("counter")).status == 404
 
 
 async def test_a_bucket_that_keeps_no_siblings_takes_no_updates():
