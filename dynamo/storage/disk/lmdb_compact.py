@@ -1,4 +1,7 @@
-"""Replaces the file of an LMDB store by a copy without unused pages.
+"""Replaces the file of an LMDB store by a copy without unused space.
+
+Random writes leave pages about 60 % full, and LMDB's own compaction copies them as they are. So
+each table is appended to a new store in the order of its keys, which fills every page.
 
 The copy has the same mark, so a log that a crash has left still belongs to it. It is read through
 before it takes the place of the original, in one rename.
@@ -8,17 +11,30 @@ import os
 import shutil
 import stat
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 import lmdb
 from rich.filesize import decimal
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.files import flush, sync_directory
-from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, opened_alone, require_whole
+from dynamo.storage.disk.lmdb_check import (
+    DATA_FILE,
+    TABLES_MAX,
+    damage_of,
+    opened_alone,
+    require_whole,
+)
 from dynamo.storage.disk.lmdb_copy import compact_bytes
 from dynamo.storage.disk.lmdb_faults import last_words
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
+
+_TRANSACTION_BYTES: Final = 2**23
+"""LMDB keeps the pages of a transaction in memory."""
+
+_Row = tuple[bytes, bytes]
 
 
 def compact_store(store: Path) -> None:
@@ -62,7 +78,38 @@ def _copy(store: Path, new: Path) -> None:
                 )
             os.fchown(file.fileno(), old.st_uid, old.st_gid)  # root may do this for a node's user
             os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
-            env.copyfd(file.fileno(), compact=True)
+            with lmdb.open(
+                str(new), 2 * needed_bytes, subdir=False, max_dbs=TABLES_MAX, lock=False, sync=False
+            ) as copy:
+                _append_tables(env, copy)
             flush(file.fileno())
     except lmdb.Error as error:
         raise StorageError(f"cannot compact {store}: {error}") from error
+
+
+def _append_tables(env: lmdb.Environment, copy: lmdb.Environment) -> None:
+    with env.begin() as reading:
+        for name in [*reading.cursor().iternext(values=False)]:
+            table, new = env.open_db(name, reading, create=False), copy.open_db(name)
+            lacking, rows = reading.stat(table)["entries"], iter(reading.cursor(table))
+            while some := _next_rows(rows):
+                with copy.begin(new, write=True) as writing:
+                    _, added = writing.cursor().putmulti(some, append=True)
+                lacking -= added
+                if added < len(some):  # LMDB skips a key that is out of order
+                    break
+            if some or lacking:
+                raise StorageError(
+                    f"{Path(env.path(), DATA_FILE)} is left as it is, because it is damaged:"
+                    f" keys of its table {name.decode(errors='replace')}"
+                    " are out of order or missing"
+                )
+
+
+def _next_rows(rows: Iterator[_Row]) -> list[_Row]:
+    some, size_bytes = [], 0
+    for key, value in rows:
+        some.append((key, value))
+        if (size_bytes := size_bytes + len(key) + len(value)) >= _TRANSACTION_BYTES:
+            break
+    return some

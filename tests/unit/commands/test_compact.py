@@ -1,6 +1,7 @@
 """`dynamo compact`: a smaller file with the same data, or the file as it was."""
 
 import os
+import random
 import shutil
 from types import SimpleNamespace
 
@@ -8,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
+from dynamo.storage.disk import lmdb_compact
 from dynamo.storage.disk.directory import DataDirectory, held
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
@@ -46,6 +48,31 @@ async def test_the_file_shrinks_and_a_log_that_a_crash_left_still_belongs_to_it(
     engine = LmdbEngine(data.parent)
     assert engine.scan(OBJECTS, b"", None, 5) == [(b"kept", b"v"), (b"logged", b"w")]
     await engine.close()
+
+
+async def test_pages_that_random_writes_left_half_empty_are_filled(node, monkeypatch):
+    monkeypatch.setattr(lmdb_compact, "_TRANSACTION_BYTES", 10**5)
+    rng = random.Random(1)
+    rows = {b"z" + rng.randbytes(19): rng.randbytes(100) for _ in range(10_000)}
+    engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
+    await committed(engine, *(Put(OBJECTS, *row) for row in rows.items()))
+    await engine.close()
+    assert compact(node).exit_code == 0
+    assert (node / "engine" / "data.mdb").stat().st_size < 145 * len(rows)
+    engine = LmdbEngine(node / "engine")
+    assert engine.scan(OBJECTS, b"z", None, 2 * len(rows)) == sorted(rows.items())
+    await engine.close()
+
+
+async def test_a_key_that_damage_has_put_out_of_order_is_not_dropped(node):
+    engine = LmdbEngine(node / "engine", log_limits=NO_LOG)
+    await committed(engine, Put(OBJECTS, b"later key", b"v"))
+    await engine.close()
+    data = node / "engine" / "data.mdb"
+    data.write_bytes(damaged := data.read_bytes().replace(b"later key", b"an\0therer"))
+    refused = compact(node)
+    assert (refused.exit_code, "damaged" in refused.output) == (1, True)
+    assert data.read_bytes() == damaged
 
 
 @pytest.mark.parametrize("cause", ["in use", "free space", "damaged", "no data"])
