@@ -469,14 +469,16 @@ class Assembly(ABC):
 
     def _make_dumps(self) -> tuple[Dumping, Restoring]:
         view, config = self.view, self.config
-        batches = PutBatches(view.me, self._send, state_bytes_max=config.siblings_bytes_max)
-        gathering = Gathering(view.me, batches.send, replica_timeout_s=config.replica_timeout_s)
+        gathering = Gathering(view.me, self._send, replica_timeout_s=config.replica_timeout_s)
         dumping = Dumping(
             view, gathering, lambda: self.reports.inquiry.ask("hints", Hints), self.cluster_ms
         )
-        stragglers_s_max = self.cluster.stragglers_s_max
         return dumping, Restoring(
-            view, gathering, self.cluster_ms, stragglers_s_max=stragglers_s_max
+            view,
+            gathering,
+            self.cluster_ms,
+            stragglers_s_max=self.cluster.stragglers_s_max,
+            state_bytes_max=config.siblings_bytes_max,
         )
 
     def _make_bucket_types(self, publisher: Publisher) -> BucketTypes:

@@ -14,7 +14,7 @@ from what is replaced, so two restores at a time make the same dots.
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from dynamo.core import expiry
 from dynamo.core.codec import decode_siblings, encode_siblings, encode_value, is_of_level_2
@@ -35,12 +35,43 @@ _COUNTER_MAX: Final = 2**62
 """Far below what a stored state may have, so that later writes find free dots."""
 
 
-def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Siblings]:
+class Dumped(NamedTuple):
+    """A state of a dump that has passed the checks.
+
+    Attributes:
+        state: decoded.
+        encoded: as in the dump.
+        plain_until_ms: if it is one plain object, when that expires; otherwise 0.
+    """
+
+    state: Siblings
+    encoded: bytes
+    plain_until_ms: int
+
+    def restored(
+        self, held: bytes, conflicts: Conflicts, now_ms: int, *, is_own: bool, undelete: bool
+    ) -> tuple[Outcome, bytes]:
+        """The function `restored` for encoded states, with b"" for None.
+
+        Most keys are plain, and new or restored already. Their bytes are passed on as they came.
+        """
+        if 0 <= now_ms < self.plain_until_ms:
+            if not (held or is_own):
+                return "restored", self.encoded
+            if held == self.encoded:
+                return "kept", held
+        outcome, state = restored(
+            self.state, decode_siblings(held), conflicts, now_ms, is_own=is_own, undelete=undelete
+        )
+        return outcome, b"" if state is None else encode_siblings(state)
+
+
+def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[Dumped]:
     """All of `each_checked`."""
     return list(each_checked(keys, states, level))
 
 
-def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> Iterator[Siblings]:
+def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> Iterator[Dumped]:
     """Decode the states of a page, which anybody may have made, for a cluster of this level.
 
     Raises:
@@ -58,7 +89,7 @@ def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> 
             raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
 
 
-def _checked(encoded: bytes, level: int) -> Siblings:
+def _checked(encoded: bytes, level: int) -> Dumped:
     state = decode_siblings(encoded)
     check_items(state)
     for counter, live in state.entries.values():
@@ -75,7 +106,14 @@ def _checked(encoded: bytes, level: int) -> Siblings:
                 f"its data type needs level {level_of(value)} (`dynamo cluster upgrade`)"
             )
         _check_value(value)
-    return state
+    return Dumped(state, encoded, _plain_until_ms(values))
+
+
+def _plain_until_ms(values: Sequence[Value]) -> int:
+    value = values[0]
+    if len(values) > 1 or value.deleted or value.datatype_state:
+        return 0
+    return expiry.NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
 
 
 def _check_value(value: Value) -> None:

@@ -7,7 +7,7 @@ replicas that agree send a value once.
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial, reduce
 from typing import Final
 
@@ -22,6 +22,8 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGet, Repli
 PAGE_BYTES: Final = 4 * 2**20
 """A page ends with the key that brings its states to this size."""
 
+_NodesOf = Callable[[bytes], Iterable[NodeId]]
+
 
 @dataclass(slots=True)
 class Copies:
@@ -34,7 +36,7 @@ class Copies:
     """
 
     key: bytes
-    clocks: dict[NodeId, bytes] = field(default_factory=dict)
+    clocks: dict[NodeId, bytes]
     state: bytes = b""
 
 
@@ -42,7 +44,6 @@ class Gathering:
     """Asks nodes about many keys at once."""
 
     def __init__(self, me: NodeId, send: Send, *, replica_timeout_s: float) -> None:
-        """`send` joins the writes to one node into batches."""
         self._me = me
         self._send = send
         self._timeout_s = replica_timeout_s
@@ -73,33 +74,34 @@ class Gathering:
                 raise reply
         return [replies[at] for at in range(len(requests))]
 
-    async def read(
-        self, keys: Sequence[bytes], nodes_of: Callable[[bytes], Iterable[NodeId]], epoch: int
-    ) -> list[Copies]:
+    async def read(self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int) -> list[Copies]:
         """The copies of the first of these keys, as many as make a page.
 
         Raises:
             NotReady: a node has named a version, and then failed to send it.
             PlacementPassed: the replicas of a key have changed.
         """
-        page = {key: Copies(key) for key in keys}
-        asked = ((node, key) for key in keys for node in nodes_of(key))
-        for (node, key), clock in (await self._batched(asked, epoch, version_only=True)).items():
-            page[key].clocks[node] = clock
-        sources = {key: self._sources(copies) for key, copies in page.items()}
-        asked = ((node, key) for key in keys for node in sources[key])
-        small = await self._batched(asked, epoch, version_only=False)
+        page = {key: Copies(key, {}) for key in keys}
+        answers = await self._batched(keys, nodes_of, epoch, version_only=True)
+        held: set[bytes] = set()
+        for node, clocks in answers.items():
+            for key, clock in clocks.items():
+                page[key].clocks[node] = clock
+            held.update(filter(clocks.__getitem__, clocks))
+        sources = {key: self._sources(page[key]) for key in keys if key in held}
+        small = await self._batched(sources, sources.__getitem__, epoch, version_only=False)
         found, size_bytes = [], 0
         for key, copies in page.items():
-            states = [
-                small.get((node, key)) or await self._large(node, key, epoch)
-                for node in sources[key]
-            ]
-            if len(states) > 1:
-                states = [encode_siblings(reduce(Siblings.merge, map(decode_siblings, states)))]
-            copies.state = states[0] if states else b""
+            if key in sources:
+                states = [
+                    small[node].get(key) or await self._large(node, key, epoch)
+                    for node in sources[key]
+                ]
+                if len(states) > 1:
+                    states = [encode_siblings(reduce(Siblings.merge, map(decode_siblings, states)))]
+                copies.state = states[0]
+                size_bytes += len(copies.state)
             found.append(copies)
-            size_bytes += len(copies.state)
             if size_bytes >= PAGE_BYTES:
                 break
         return found
@@ -112,23 +114,23 @@ class Gathering:
         return list(by_clock.values())
 
     async def _batched(
-        self, asked: Iterable[tuple[NodeId, bytes]], epoch: int, *, version_only: bool
-    ) -> dict[tuple[NodeId, bytes], bytes]:
-        """The answers of nodes about keys, without those that they failed at or skipped."""
+        self, keys: Iterable[bytes], nodes_of: _NodesOf, epoch: int, *, version_only: bool
+    ) -> dict[NodeId, dict[bytes, bytes]]:
+        """The answers of each node by key, without those that it failed at or skipped."""
         by_node: dict[NodeId, list[bytes]] = defaultdict(list)
-        for node, key in asked:
-            by_node[node].append(key)
+        for key in keys:
+            for node in nodes_of(key):
+                by_node[node].append(key)
         requests = [
             (node, ReplicaGets(batch, [version_only] * len(batch), epoch))
-            for node, keys in by_node.items()
-            for batch in (keys[at : at + KEYS_MAX] for at in range(0, len(keys), KEYS_MAX))
+            for node, own in by_node.items()
+            for batch in (own[at : at + KEYS_MAX] for at in range(0, len(own), KEYS_MAX))
         ]
-        answers: dict[tuple[NodeId, bytes], bytes] = {}
+        answers: dict[NodeId, dict[bytes, bytes]] = {node: {} for node in by_node}
         for (node, request), reply in zip(requests, await self.ask_all(requests), strict=True):
             if isinstance(reply, CopiesHeld) and len(reply.data) == len(request.keys):
-                for at, key in enumerate(request.keys):
-                    if at not in reply.skipped:
-                        answers[node, key] = reply.data[at]
+                rows = enumerate(zip(request.keys, reply.data, strict=True))
+                answers[node].update([row for at, row in rows if at not in reply.skipped])
         return answers
 
     async def _large(self, node: NodeId, key: bytes, epoch: int) -> bytes:

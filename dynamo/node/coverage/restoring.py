@@ -7,22 +7,22 @@ be reached, so that the slowest does not fall behind.
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
-from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
-from dynamo.core.dumps.states import Outcome, restored
+from dynamo.core.codec import clock_of
+from dynamo.core.dumps.states import Dumped, Outcome
 from dynamo.core.ids import NodeId, decode_key, prefixes_of
 from dynamo.core.quorum import Conflicts, WriteQuorum
-from dynamo.core.siblings import Siblings
 from dynamo.core.tally import Tally, Verdict
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.coverage import scans
-from dynamo.node.coverage.gathering import Copies, Gathering
+from dynamo.node.coverage.gathering import Gathering
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 PAGE_S: Final = 5.0
 """A page that has taken so long is answered as far as it is done."""
@@ -47,15 +47,18 @@ class Restoring:
         cluster_ms: Callable[[], int],
         *,
         stragglers_s_max: float,
+        state_bytes_max: int,
     ) -> None:
+        """`state_bytes_max` is what fits into a message."""
         self._view = view
         self._gathering = gathering
         self._cluster_ms = cluster_ms
         self._stragglers_s_max = stragglers_s_max
+        self._batch_bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
         self._clock_s = asyncio.get_running_loop().time
 
     async def page(
-        self, states: Mapping[bytes, Siblings], *, is_own: bool, undelete: bool
+        self, states: Mapping[bytes, Dumped], *, is_own: bool, undelete: bool
     ) -> Counter[Outcome]:
         """Restore the first of these encoded keys, at least one; see `restored` for the flags.
 
@@ -73,25 +76,23 @@ class Restoring:
             groups = self._groups(keys[done : done + scans.PAGE_KEYS])
             nodes = {key: group.reachable for key, group in groups.items()}
             found = await self._gathering.read(list(groups), nodes.__getitem__, epoch)
-            now_ms, puts = self._cluster_ms(), []
+            now_ms = self._cluster_ms()
+            lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
             for copies in found:
-                group, held = groups[copies.key], decode_siblings(copies.state)
+                key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
-                outcome, state = restored(
-                    states[copies.key],
-                    held,
-                    group.conflicts,
-                    now_ms,
-                    is_own=is_own,
-                    undelete=undelete,
+                outcome, state = states[key].restored(
+                    copies.state, group.conflicts, now_ms, is_own=is_own, undelete=undelete
                 )
                 outcomes[outcome] += 1
-                if state is not None:
-                    puts.append((copies, encode_siblings(state)))
+                clock = clock_of(state)
+                for node in group.reachable if state else ():
+                    if copies.clocks.get(node) != clock:
+                        lacking[node][key] = state
             # What was read may have been deleted and collected since (`tombstones/collector.py`).
             if self._clock_s() > began_s + self._stragglers_s_max:
                 raise DeadlineExceeded
-            await self._store(puts, groups, epoch)
+            await self._store(lacking, groups, epoch)
         return outcomes
 
     def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _Group]:
@@ -114,24 +115,40 @@ class Restoring:
         return _Group(properties.conflicts, quorum, route.preference, nodes)
 
     async def _store(
-        self, puts: Sequence[tuple[Copies, bytes]], groups: Mapping[bytes, _Group], epoch: int
+        self,
+        lacking: Mapping[NodeId, Mapping[bytes, bytes]],
+        groups: Mapping[bytes, _Group],
+        epoch: int,
     ) -> None:
-        """Send each state to the primaries that lack it. Those for one node share messages."""
-        requests = [
-            (node, ReplicaPut(copies.key, state, "", epoch))
-            for copies, state in puts
-            for clock in [clock_of(state)]
-            for node in groups[copies.key].reachable
-            if copies.clocks.get(node) != clock
-        ]
+        """Send each primary, this node too, the states that it lacks. A batch is one commit."""
+        batches = [(node, keys) for node, own in lacking.items() for keys in self._batches(own)]
+        requests = [(node, _put(keys, lacking[node], epoch)) for node, keys in batches]
         failures: dict[bytes, dict[NodeId, DynamoError]] = defaultdict(dict)
-        for (node, put), reply in zip(
-            requests, await self._gathering.ask_all(requests), strict=True
-        ):
-            if isinstance(reply, DynamoError):
-                failures[put.key][node] = reply
+        replies = await self._gathering.ask_all(requests)
+        for (node, keys), reply in zip(batches, replies, strict=True):
+            for key, own in zip(keys, each_reply(reply, len(keys)), strict=True):
+                if isinstance(own, DynamoError):
+                    failures[key][node] = own
         for key, failed in failures.items():
             _require_quorum(groups[key], set(groups[key].reachable) - failed.keys(), failed)
+
+    def _batches(self, states: Mapping[bytes, bytes]) -> Iterator[list[bytes]]:
+        """The keys of each message. A state that is too large for a batch is alone."""
+        keys: list[bytes] = []
+        size_bytes = 0
+        for key, state in states.items():
+            size_bytes += len(key) + len(state)
+            if keys and (size_bytes > self._batch_bytes_max or len(keys) == KEYS_MAX):
+                yield keys
+                keys, size_bytes = [], len(key) + len(state)
+            keys.append(key)
+        yield keys
+
+
+def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> ReplicaPut | ReplicaPuts:
+    if len(keys) == 1:  # it may have to travel in parts
+        return ReplicaPut(keys[0], states[keys[0]], "", epoch)
+    return ReplicaPuts(keys, [states[key] for key in keys], epoch)
 
 
 def _require_quorum(

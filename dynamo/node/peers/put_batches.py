@@ -16,7 +16,7 @@ from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
 from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error
-from dynamo.rpc.messages.base import Failed, Reply, Request
+from dynamo.rpc.messages.base import Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts
 
 log = logging.getLogger(__name__)
@@ -37,8 +37,7 @@ class _Batch:
         self.callbacks: list[OnReply[Any]] = []
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        count = len(self.callbacks)
-        replies = _each(reply, count) if type(reply) is PutsFailed else [reply] * count
+        replies = each_reply(reply, len(self.callbacks))
         for on_reply, own in zip(self.callbacks, replies, strict=True):
             try:
                 on_reply(node, own)
@@ -99,12 +98,14 @@ class PutBatches:
             self._send(node, ReplicaPuts(keys, states, batch.epoch), remaining_s, batch.on_reply)
 
 
-def _each(failed: PutsFailed, count: int) -> list[Reply | DynamoError]:
+def each_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:
     """The reply to each write of a batch."""
-    columns: tuple[Sized, ...] = astuple(failed)
-    if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in failed.positions):
+    if not isinstance(reply, PutsFailed):
+        return [reply if isinstance(reply, DynamoError) else DONE] * count
+    columns: tuple[Sized, ...] = astuple(reply)
+    if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in reply.positions):
         return [PeerLost("the answer to a batch of writes makes no sense")] * count
-    replies: list[Reply | DynamoError] = [DONE] * count
-    for position, code, text, definite in zip(*astuple(failed), strict=True):
+    replies: list[Done | DynamoError] = [DONE] * count
+    for position, code, text, definite in zip(*astuple(reply), strict=True):
         replies[position] = to_error(Failed(code, text, "", 0, 0, definite))
     return replies

@@ -4,6 +4,7 @@ import hashlib
 import io
 import zlib
 from contextlib import suppress
+from itertools import product
 
 import pytest
 from hypothesis import given
@@ -119,7 +120,24 @@ def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
     state = holding()[:at] + patch + holding()[at + len(patch) :]
     with suppress(BadRequest):
         [dumped] = checked_states([KEY], [state], 2)
-        restored(dumped, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=True)
+        dumped.restored(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
+
+
+def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
+    value, later = Value(body=b"v"), Value(body=b"w", modified_at_ms=1, expires_at_ms=5)
+    values = [encode_value(one) for one in (value, later, Value(body=b"", deleted=True))]
+    lone = [EMPTY.write(A, one, {}, 0) for one in values]
+    states = [
+        *lone,
+        *(old.write(A, new, seen, 1) for old in lone for new in values for seen in ({}, {A: 1})),
+    ]
+    cases = product(states, [EMPTY, *lone], Conflicts, (4, 5), (False, True))
+    for state, held, conflicts, now_ms, is_own in cases:
+        [dumped] = checked_states([KEY], [encode_siblings(state)], 2)
+        how = {"conflicts": conflicts, "now_ms": now_ms, "is_own": is_own, "undelete": True}
+        outcome, after = restored(state, held, **how)
+        expected = outcome, b"" if after is None else encode_siblings(after)
+        assert dumped.restored(encode_siblings(held), **how) == expected
 
 
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
