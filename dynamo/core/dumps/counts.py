@@ -9,8 +9,8 @@ from typing import Final
 
 from dynamo.core.codec import entries_in, split_value
 from dynamo.core.datatypes import hyperloglog
-from dynamo.core.datatypes.content import Sketch
-from dynamo.core.datatypes.versions import to_version
+from dynamo.core.datatypes.content import Kind, Node, Sketch
+from dynamo.core.datatypes.join import versions_of
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -23,10 +23,11 @@ PAGE_ENTRIES_MAX: Final = 2**20
 KEY_ITEMS_MAX: Final = 2**22
 """In the metadata and data types of all siblings. A hash of 10,000 fields has 90,000."""
 
-JOIN_STEPS_MAX: Final = 2**24
-"""The siblings of a data type times all their nodes and entries: 28 sets of 10,000 members."""
+JOIN_STEPS_MAX: Final = 2**21
+"""The siblings of a data type times their different nodes and entries: 100 sets of 10,000."""
 
 _LENGTH_BYTES: Final = 4
+_REGISTERS_MAX: Final = 2**hyperloglog.PRECISION_MAX
 
 
 def check_entries(encoded: bytes, before: int) -> int:
@@ -56,15 +57,24 @@ def check_items(state: Siblings) -> None:
 
 
 def check_join(values: Sequence[Value]) -> None:
-    """Check siblings before they are joined, which looks for each entry in each of them."""
-    versions, steps = [value for value in values if value.datatype_state], 0
-    for value in versions:
-        nodes = [life.root for life in to_version(value).lives]
-        for node in nodes:  # not `below`: the depth is not checked yet
-            nodes += node.children.values()
-            for entry in node.entries:
-                if type(entry) is Sketch and len(entry.registers) > 2**hyperloglog.PRECISION_MAX:
-                    raise CodecError("it has a HyperLogLog above the highest precision")
-        steps += len(versions) * sum(1 + len(node.entries) for node in nodes)
+    """Check siblings before they are joined, which looks for each node and entry in each."""
+    versions = versions_of(values)
+    lives = [life for version in versions for life in version.lives]
+    if len(versions) == len(lives) == 1 and lives[0].kind is not Kind.HLL:
+        return
+    # For each beginning of a life, the join ranks each life against all others.
+    beginnings = {life.created_at_ms for one in versions if one.level > 2 for life in one.lives}
+    places, steps = [[life.root for life in lives]], len(beginnings) * len(lives) ** 2
+    while places:
+        nodes = places.pop()  # those that the siblings have at one path
+        entries = [entry for node in nodes for entry in node.entries]
+        if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
+            raise CodecError("it has a HyperLogLog above the highest precision")
+        steps += len(versions) * (1 + len({(entry.actor, entry.counter) for entry in entries}))
         if steps > JOIN_STEPS_MAX:
             raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
+        children: dict[bytes, list[Node]] = {}
+        for node in nodes:
+            for name, child in node.children.items():
+                children.setdefault(name, []).append(child)
+        places += children.values()

@@ -95,7 +95,7 @@ def test_the_items_of_all_siblings_count_together(monkeypatch, value):
 
 def test_siblings_that_would_take_long_to_join_are_refused():
     with pytest.raises(BadRequest, match="to be merged"):
-        checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(2500)))], 2)
+        checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
     sketch = Content(Kind.HLL, Node((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
         checked_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
