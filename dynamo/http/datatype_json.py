@@ -30,6 +30,9 @@ from dynamo.errors import BadRequest, CodecError
 CHANGES_MAX: Final = 2 * MEMBERS_MAX
 """Members and fields that one request may name: enough to replace all of a key."""
 
+PATHS_BYTES_MAX: Final = 32 * 2**20
+"""Each operation is sent to its coordinator with the names of all maps around its field."""
+
 _SIGNS: Final = {"increment": 1, "decrement": -1}
 _QUOTED_CHARS_MAX: Final = 200
 
@@ -52,9 +55,19 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
     context = _context(said.pop("context", None)) if isinstance(said, dict) else None
     parser = _Parser(kind, precision, has_context=context is not None)
     try:
-        return Update(tuple(parser.operations(kind, (), said)), context)
+        operations = parser.operations(kind, (), said)
     except RecursionError:  # while a wrong part is quoted
         raise BadRequest("Couldn't decode JSON: it is nested too deeply") from None
+    if kind is Kind.MAP and sum(map(_path_bytes, operations)) > PATHS_BYTES_MAX:
+        raise BadRequest(
+            f"the paths of all changes have at most {PATHS_BYTES_MAX} bytes together;"
+            " change fewer fields at once, or give the maps around them shorter names"
+        )
+    return Update(tuple(operations), context)
+
+
+def _path_bytes(operation: Operation) -> int:
+    return sum(map(len, getattr(operation, "path", ())))
 
 
 class _Parser:

@@ -31,6 +31,8 @@ _LINK = re.compile(
 )
 _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
 
+_WRONG_TERMS_MAX = 16  # each line of the error repeats its field, which may be long
+
 _OURS = "x-riak-"
 _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"
@@ -136,7 +138,8 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Field and term of each index entry; the terms of a field are sorted and distinct.
 
     Raises:
-        BadRequest: a field has no known type, or a term is not of it; the text has a line for each.
+        BadRequest: a field has no known type, or a term is not of it; the text has a line for each
+            field, and for the first terms.
     """
     entries: list[tuple[str, str]] = []
     wrong: list[str] = []
@@ -146,7 +149,8 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
             entries += [(field, term) for term in sorted(set(terms))]
         elif field.endswith("_int"):
             bad = [term for term in terms if not WHOLE_NUMBER.fullmatch(term)]
-            wrong += [f"Could not parse field '{field}', value '{term}'." for term in bad]
+            shown = bad[: max(_WRONG_TERMS_MAX - len(wrong), 1)]
+            wrong += [f"Could not parse field '{field}', value '{term}'." for term in shown]
             if not bad:
                 entries += [(field, str(number)) for number in sorted(set(map(int, terms)))]
         else:

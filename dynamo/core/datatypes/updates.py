@@ -18,7 +18,7 @@ from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
-from dynamo.core.datatypes.operations import Confirm, Delete, Result, Update, has_one_winner
+from dynamo.core.datatypes.operations import Append, Confirm, Delete, Result, Update, has_one_winner
 from dynamo.core.datatypes.versions import LIVES_MAX, Version, first_expiry_ms, to_value
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Siblings
@@ -27,6 +27,9 @@ from dynamo.errors import BadRequest
 
 MEMBERS_MAX = 10_000
 """Members and fields of one key, at all depths together. Each update sends the whole value."""
+
+APPENDED_BYTES_MAX = 2**30
+"""The lengths after each `Append` of an update, together: each copies the whole string."""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
@@ -97,7 +100,7 @@ def state_after_update(
     old = object_in(values, now_ms) or old
     old_at_ms = old.expires_at_ms if old else None
     draft = Draft(old, expired, dot, now_ms, update.context, level)
-    results, told_bytes, has_won = [], 0, False
+    results, told_bytes, copied_bytes, has_won = [], 0, 0, False
     for operation in update.operations:
         result = draft.apply(operation)
         if result.refusal is not None and update.is_atomic:
@@ -105,6 +108,9 @@ def state_after_update(
         told_bytes += len(result.packed)
         if told_bytes > bytes_max:
             raise BadRequest(f"the answers of one update have at most {bytes_max} bytes")
+        copied_bytes += result.number if type(operation) is Append else 0
+        if copied_bytes > max(APPENDED_BYTES_MAX, bytes_max):
+            raise BadRequest("too many appends to a long string at once; join their texts")
         has_won = has_won or (result.number > 0 and has_one_winner(operation))
         results.append(result)
     # A delete always leaves a tombstone, also of values of which nothing is shown.

@@ -145,3 +145,9 @@ def test_media_types_have_two_names(text):
 @pytest.mark.parametrize("text", ["", "text", "text/", "/plain", "a/b/c", ";a/b", "text; a/b"])
 def test_other_texts_are_no_media_types(text):
     assert not is_media_type(text)
+
+
+def test_the_error_for_many_wrong_terms_does_not_repeat_a_long_field_for_each():
+    with pytest.raises(BadRequest) as refused:
+        indexes_of({"a" * 1000 + "_int": "a, " * 1000})
+    assert len(str(refused.value)) < 20_000

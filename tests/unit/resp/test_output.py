@@ -1,5 +1,6 @@
 """A small command cannot ask for a reply of any size or cost."""
 
+from dynamo.core.datatypes import updates
 from dynamo.resp import output
 from tests.unit.resp.talk import door
 
@@ -45,3 +46,12 @@ async def test_pipelined_reads_of_a_key_hold_it_once_and_see_the_writes_between_
         await at.talk.ask("SADD", "k", *range(1000))
         replies = await at.talk.pipeline(*looks, ("SADD", "k", "new"), *looks)
         assert replies == [0] * 30 + [1] * 31
+
+
+async def test_many_appends_to_a_long_string_are_refused_without_effect(monkeypatch):
+    monkeypatch.setattr(updates, "APPENDED_BYTES_MAX", 100 * MIB)
+    async with door() as at:
+        await at.talk.ask("SET", "k", bytes(MIB))
+        *_, done = await at.talk.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
+        assert done.startswith("ERR too many appends")
+        assert await at.talk.ask("STRLEN", "k") == MIB

@@ -204,3 +204,14 @@ async def test_a_tombstone_that_says_what_it_saw_is_an_ordinary_one_among_plain_
         assert (await talk.get(path)).status == 300
         await talk.ask("PUT", "/buckets/b/props", JSON, b'{"props":{"allow_mult":false}}')
         assert (await talk.get(path)).status == 404
+
+
+def test_a_long_name_counts_for_each_change_below_it():
+    def below_a_long_name(count):
+        fields = {f"{number}_counter": 1 for number in range(count)}
+        said = {"update": {"a" * 100_000 + "_map": {"update": fields}}}
+        return parse_update(json.dumps(said).encode(), Kind.MAP, 14)
+
+    assert len(below_a_long_name(100).operations) == 100
+    with pytest.raises(BadRequest, match="paths"):
+        below_a_long_name(1000)
