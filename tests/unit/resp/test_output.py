@@ -53,5 +53,5 @@ async def test_many_appends_to_a_long_string_are_refused_without_effect(monkeypa
     async with door() as at:
         await at.talk.ask("SET", "k", bytes(MIB))
         *_, done = await at.talk.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
-        assert done.startswith("ERR too many appends")
+        assert done.startswith("UNSUPPORTED too many appends")
         assert await at.talk.ask("STRLEN", "k") == MIB

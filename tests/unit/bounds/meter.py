@@ -1,0 +1,62 @@
+"""Measures what a request costs a node in this process, the same on every machine.
+
+Memory is the peak that `tracemalloc` sees. Work is the number of function calls, of Python and of
+C, in the longest turn of the loop.
+"""
+
+import asyncio
+import sys
+import tracemalloc
+from typing import NamedTuple
+
+_PIECE_BYTES = 2**16
+
+
+class Cost(NamedTuple):
+    """Of one request. `answer` is the beginning of what came back."""
+
+    memory_bytes: int
+    turn_calls: int
+    answer: bytes
+
+
+async def exchange(port, request, end=None):
+    """Send bytes, and drop the answer up to `end` or a close. Returns its beginning."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    writer.write(request)
+    first = last = b""
+    try:
+        while piece := await reader.read(_PIECE_BYTES):
+            first, last = first or piece[:200], (last + piece)[-200:]
+            if end and last.endswith(end):
+                break
+    except ConnectionError:
+        pass
+    finally:
+        writer.transport.abort()
+    return first
+
+
+async def cost_of(answered):
+    """The cost of awaiting an `exchange`."""
+    loop, calls, most = asyncio.get_running_loop(), 0, 0
+
+    def count(_frame, event, _argument):
+        nonlocal calls
+        calls += event.endswith("call")
+
+    def end_turn():
+        nonlocal calls, most, next_turn
+        calls, most = 0, max(calls, most)
+        next_turn = loop.call_soon(end_turn)
+
+    next_turn = loop.call_soon(end_turn)
+    tracemalloc.start()
+    sys.setprofile(count)
+    try:
+        answer = await answered
+        return Cost(tracemalloc.get_traced_memory()[1], max(calls, most), answer)
+    finally:
+        sys.setprofile(None)
+        tracemalloc.stop()
+        next_turn.cancel()
