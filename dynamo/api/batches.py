@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from msgspec import Struct
-
 from dynamo.api.admission import Admission
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.datatypes import Datatypes
@@ -13,14 +11,12 @@ from dynamo.api.objects import Objects
 from dynamo.api.pace import Pace
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind, Text
-from dynamo.core.datatypes.operations import Look, Operation, Result, Update
+from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Result, Seen, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, Overloaded
 
 AT_ONCE_MAX: Final = 64
 """Keys of one batch that are worked on side by side, or read as one page."""
-
-LOOK: Final = Look()
 
 _MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
 _JOB_STEPS: Final = 64
@@ -28,16 +24,6 @@ _JOB_STEPS: Final = 64
 Job: TypeAlias = tuple[Key, Sequence[Operation]]
 """One update of a key, or one read if all its operations are `LOOK`."""
 
-
-class Seen(Struct, frozen=True):
-    """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
-
-    found: Content | None
-    number: int = 0
-    refusal: None = None
-
-
-Outcome: TypeAlias = Result | Seen
 
 Done: TypeAlias = Sequence[Outcome] | DynamoError
 """What became of a job: an outcome for each operation, or its error."""

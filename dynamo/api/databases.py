@@ -6,9 +6,9 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.batches import AT_ONCE_MAX, LOOK, Batches, Job, Outcome, failure_of
+from dynamo.api.batches import AT_ONCE_MAX, Batches, Job, failure_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.operations import Delete, Restore
+from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
 from dynamo.core.ids import Bucket, Key
 from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
 from dynamo.node.node import Node

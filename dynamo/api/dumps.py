@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, cast
 
-from dynamo.api.pace import DECODED_BYTES_PER_STEP, Pace
+from dynamo.api.pace import Pace
 from dynamo.core.buckets.property_rules import complete_type
 from dynamo.core.dumps.buckets import entries_of, plan
 from dynamo.core.dumps.contents import (
@@ -19,6 +19,7 @@ from dynamo.core.dumps.contents import (
     Selection,
 )
 from dynamo.core.dumps.states import Outcome, each_checked
+from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
 

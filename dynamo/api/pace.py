@@ -1,28 +1,19 @@
-"""Counts the work of a long computation, so that it lets other requests in between.
-
-Work is counted in steps instead of time, so a request is treated alike on every machine. A step is
-about a microsecond: one word parsed, one element of a reply, 128 bytes compared with a pattern.
-"""
+"""Counts the work of a long computation, so that it lets other requests in between."""
 
 import asyncio
 from typing import Final
 
+from dynamo.core.steps import Steps
+
 TURN_STEPS: Final = 2**14
 """After so many, a computation pauses at its next chance."""
 
-DECODED_BYTES_PER_STEP: Final = 32
-"""Of a stored value, which may be a data type of many small members."""
 
-
-class Pace:
-    """The work for one client or request, which several tasks may share.
-
-    Attributes:
-        steps: all so far. Whoever works adds to it.
-    """
+class Pace(Steps):
+    """The work for one client or request, which several tasks may share."""
 
     def __init__(self) -> None:
-        self.steps = 0
+        super().__init__()
         self._due_at = TURN_STEPS
         self._is_pausing = False
 

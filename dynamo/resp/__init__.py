@@ -2,6 +2,6 @@
 
 server.py, connection.py   sockets, and the memory of what waits
 session.py                 one client's commands: logins, pipelines, MULTI
-commands/                  the table of commands, and what each means in operations of the store
-parser.py, replies.py      the bytes
+commands/                  the table of all commands; those on keys are in `core/commands/`
+parser.py, output.py       the bytes
 """

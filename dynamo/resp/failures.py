@@ -9,6 +9,7 @@ any other ERR         it had none, and Redis refuses it too
 phpredis turns an ERR into `false`, which applications take for an answer. It raises other codes.
 """
 
+from dynamo.core.commands.replies import Failure, unsupported
 from dynamo.errors import (
     BadRequest,
     DynamoError,
@@ -19,12 +20,6 @@ from dynamo.errors import (
     PermissionDenied,
     QuorumError,
 )
-from dynamo.resp.replies import Failure
-
-
-def unsupported(why: str) -> Failure:
-    """The refusal of what Redis may run, and this store does not."""
-    return Failure(f"UNSUPPORTED {why}")
 
 
 def reply_to(error: DynamoError) -> Failure:

@@ -8,10 +8,11 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
 
+from dynamo.core.commands.command import Plan
+from dynamo.core.commands.replies import Reply, encode
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.resp import plans
-from dynamo.resp.commands.command import Client, Plan
-from dynamo.resp.replies import Reply, encode
+from dynamo.resp.commands.command import Client
 
 REPLY_STEPS_MAX: Final = 2**22
 """The work for one reply, also for that of an EXEC; see `Pace`."""

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterable, Sequence
 
-from dynamo.api.batches import Done, Job, Outcome, failure_of, is_read
-from dynamo.core.datatypes.operations import Operation
+from dynamo.api.batches import Done, Job, failure_of, is_read
+from dynamo.core.commands.command import Plan
+from dynamo.core.commands.replies import Failure, Lazy, Reply
+from dynamo.core.datatypes.operations import Operation, Outcome
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.resp.commands.command import TIMEOUT_S, Client, Plan
+from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.failures import reply_to
-from dynamo.resp.replies import Failure, Lazy, Reply
 
 
 async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:

@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dynamo.api.databases import DATABASES
+from dynamo.core.commands.command import Plan, Words, ready
+from dynamo.core.commands.replies import OK, Failure, Reply, Status, unsupported
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
-from dynamo.resp.commands.command import Client, Plan, Words, ready
+from dynamo.resp.commands.command import Client
 from dynamo.resp.commands.table import Command, find
-from dynamo.resp.failures import unsupported
 from dynamo.resp.parser import Limits, Malformed, Parser
-from dynamo.resp.replies import OK, Failure, Reply, Status
 
 BATCH_MAX: Final = 64
 """Commands of a pipeline that are run together."""

@@ -6,7 +6,7 @@ missing is made, and a key or field of which nothing is left is gone, unless `Ke
 """
 
 import enum
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
@@ -27,6 +27,9 @@ class _Operation(Struct, frozen=True, array_like=True, tag=True):
 
 class Look(_Operation, frozen=True):
     """Changes nothing. Result: `found` as the operations before have left it, and the time."""
+
+
+LOOK: Final = Look()
 
 
 class SetText(_Operation, frozen=True):
@@ -213,6 +216,17 @@ class Result(Struct, frozen=True, array_like=True):
     def found(self) -> Content | None:
         """What the key held, for operations that tell it; None if it was missing."""
         return unpack_content(self.packed) if self.packed else None
+
+
+class Seen(Struct, frozen=True):
+    """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
+
+    found: Content | None
+    number: int = 0
+    refusal: None = None
+
+
+Outcome: TypeAlias = Result | Seen
 
 
 def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:

@@ -5,12 +5,12 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import Credentials
+from dynamo.core.commands.command import SYNTAX, Plan, Words, integer, ready, wrong_count
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import OK, Failure, Prose, Reply, Status, quoted, unsupported
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
-from dynamo.resp.commands.command import SYNTAX, Client, Plan, Words, integer, ready, wrong_count
-from dynamo.resp.failures import unsupported
-from dynamo.resp.patterns import Pattern
-from dynamo.resp.replies import OK, Failure, Prose, Reply, Status, quoted
+from dynamo.resp.commands.command import Client
 from dynamo.version import VERSION
 
 REDIS_VERSION: Final = "7.0.15"
@@ -105,12 +105,6 @@ def ping(_: Client, words: Words) -> Plan:
     if len(words) > 2:
         raise wrong_count("ping")
     return ready(words[1] if len(words) == 2 else Status(b"PONG"))
-
-
-def time(client: Client, _: Words) -> Plan:
-    """TIME: the cluster's, by which keys expire."""
-    seconds, milliseconds = divmod(client.api.cluster_ms(), 1000)
-    return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
 
 
 def info(client: Client, words: Words) -> Plan:

@@ -1,44 +1,13 @@
-"""Commands for keys of any kind, and for whole databases."""
+"""Commands for two keys, and for whole databases."""
 
-import re
-from typing import NamedTuple
+from functools import partial
 
-from dynamo.api.batches import LOOK, Outcome
 from dynamo.api.databases import DATABASES
-from dynamo.core.datatypes.operations import Delete
-from dynamo.resp.commands.command import SYNTAX, TIMEOUT_S, Client, Plan, Words, integer, on_key
-from dynamo.resp.patterns import Pattern
-from dynamo.resp.replies import OK, Failure, Reply, Status, quoted
-
-
-class ScanOptions(NamedTuple):
-    """The options of SCAN, HSCAN and SSCAN; `kind` is None for any."""
-
-    count_min: int
-    pattern: Pattern
-    kind: str | None
-
-
-def delete(client: Client, words: Words) -> Plan:
-    """DEL key [key ...], and UNLINK."""
-    steps = [(client.key(name), Delete()) for name in words[1:]]
-    return Plan(steps, lambda outcomes: sum(one.number for one in outcomes))
-
-
-def exists(client: Client, words: Words) -> Plan:
-    """EXISTS key [key ...]."""
-    steps = [(client.key(name), LOOK) for name in words[1:]]
-    return Plan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
-
-
-def type_(client: Client, words: Words) -> Plan:
-    """TYPE key."""
-
-    def render(outcome: Outcome) -> Reply:
-        found = outcome.found
-        return Status(b"none" if found is None else found.kind.encode())
-
-    return on_key(client, words[1], LOOK, render)
+from dynamo.core.commands.command import SYNTAX, Words
+from dynamo.core.commands.keys import cursor_of, scan_options
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import OK, Failure, Reply
+from dynamo.resp.commands.command import TIMEOUT_S, Client
 
 
 async def rename(client: Client, words: Words) -> Reply:
@@ -52,7 +21,7 @@ async def scan(client: Client, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
     cursor = cursor_of(words[1])
     count, pattern, kind = scan_options(client, words[2:], takes_type=True)
-    databases, select = client.api.databases, pattern.select_keys
+    databases, select = client.api.databases, partial(_matching, client, pattern)
     cursor, names = await databases.scan(client.database, cursor, count, select, client.memory)
     if kind is not None:
         names = await databases.of_kind(client.database, names, kind)
@@ -61,7 +30,7 @@ async def scan(client: Client, words: Words) -> Reply:
 
 async def keys(client: Client, words: Words) -> Reply:
     """KEYS pattern."""
-    select = Pattern(words[1], client.pace).select_keys
+    select = partial(_matching, client, Pattern(words[1], client.pace))
     _, names = await client.api.databases.scan(client.database, 0, None, select, client.memory)
     return names
 
@@ -80,24 +49,11 @@ async def flush(client: Client, words: Words) -> Reply:
     return OK
 
 
-def cursor_of(word: bytes) -> int:
-    """Parse a cursor as C's `strtoul` does, and with it Redis."""
-    if not re.fullmatch(rb"([+-]?[0-9]{1,20})?", word) or abs(int(word or 0)) >= 2**64:
-        raise Failure("ERR invalid cursor")
-    return int(word or 0) % 2**64
-
-
-def scan_options(client: Client, words: Words, *, takes_type: bool) -> ScanOptions:
-    """Parse the options after a cursor."""
-    count, pattern, kind = 10, b"*", None
-    for at in range(0, len(words), 2):
-        match words[at].upper(), *words[at + 1 : at + 2]:
-            case b"COUNT", value if (count := integer(value)) > 0:
-                pass
-            case b"MATCH", value:
-                pattern = value
-            case b"TYPE", value if takes_type:
-                kind = quoted(value.lower())
-            case _:
-                raise Failure(SYNTAX)
-    return ScanOptions(count, Pattern(pattern, client.pace), kind)
+async def _matching(client: Client, pattern: Pattern, names: list[bytes]) -> list[bytes]:
+    found = []
+    for name in names:
+        if pattern.matches_key(name):
+            found.append(name)
+        if client.pace.is_due:
+            await client.pace.pause()
+    return found

@@ -1,47 +1,29 @@
-"""The one table of commands, and the reasons for which well-known others are refused."""
+"""The table of all commands, and the reasons for which well-known others are refused."""
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from dynamo.core.datatypes.content import Kind
+from msgspec.structs import astuple
+
+from dynamo.core.commands.command import Row, Words, ready, wrong_count
+from dynamo.core.commands.replies import OK, Failure, quoted, unsupported
+from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands import collections, expiry, handshake, keys, strings
-from dynamo.resp.commands.command import Planner, Runner, Words, ready, wrong_count
-from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT
-from dynamo.resp.failures import unsupported
-from dynamo.resp.replies import OK, Failure, quoted
+from dynamo.resp.commands import handshake, keys
+from dynamo.resp.commands.command import Client, Runner
 
 
-class Command(NamedTuple):
+class Command(Row[Client], frozen=True):
     """A row of the table. One with neither `plan` nor `run` is carried out by the session.
 
     Attributes:
-        name: with `|` before a subcommand.
-        arity: the number of words, with the name; -n for n or more.
-        needs: the permissions on the selected database; none for only a login; None not even that.
-        plan: turns it into operations on keys.
         run: carries it out alone.
-        reads_with: an option with which it also needs `riak_kv.get`, and its first place.
         is_for_all: it needs its permissions on all databases.
         changes_connection: it changes what later commands mean.
     """
 
-    name: str
-    arity: int
-    needs: tuple[Permission, ...] | None
-    plan: Planner | None = None
     run: Runner | None = None
-    reads_with: tuple[bytes, int] | None = None
     is_for_all: bool = False
     changes_connection: bool = False
-
-    def needs_for(self, words: Words) -> Sequence[Permission]:
-        """The permissions for these arguments."""
-        needs = self.needs or ()
-        if self.reads_with is None:
-            return needs
-        option, start = self.reads_with
-        return needs + _GET if option in map(bytes.upper, words[start:]) else needs
 
 
 _ANYONE: Final = None
@@ -58,7 +40,6 @@ COMMANDS: Final = (
     Command("select", 2, _LOGIN, run=handshake.select, changes_connection=True),
     Command("ping", -1, _LOGIN, handshake.ping),
     Command("echo", 2, _LOGIN, handshake.ping),
-    Command("time", 1, _LOGIN, handshake.time),
     Command("info", -1, _LOGIN, handshake.info),
     Command("client|setinfo", 4, _LOGIN, lambda _, __: ready(OK)),
     Command("client|setname", 3, _LOGIN, handshake.set_name),
@@ -69,62 +50,9 @@ COMMANDS: Final = (
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
     Command("discard", 1, _LOGIN),
-    # strings and counters
-    Command("get", 2, _GET, strings.get),
-    Command("mget", -2, _GET, strings.mget),
-    Command("strlen", 2, _GET, strings.strlen),
-    Command("set", -3, _PUT, strings.set_, reads_with=(b"GET", 3)),
-    Command("setex", 4, _PUT, strings.setex(EX)),
-    Command("psetex", 4, _PUT, strings.setex(PX)),
-    Command("setnx", 3, _PUT, strings.setnx),
-    Command("mset", -3, _PUT, strings.mset),
-    Command("append", 3, _GET + _PUT, strings.append),
-    Command("getset", 3, _GET + _PUT, strings.getset),
-    Command("getex", -2, _GET + _PUT, strings.getex),
-    Command("getdel", 2, _GET + _DELETE, strings.getdel),
-    Command("incr", 2, _GET + _PUT, strings.increment(1)),
-    Command("incrby", 3, _GET + _PUT, strings.increment(1)),
-    Command("decr", 2, _GET + _PUT, strings.increment(-1)),
-    Command("decrby", 3, _GET + _PUT, strings.increment(-1)),
-    # any key
-    Command("del", -2, _DELETE, keys.delete),
-    Command("unlink", -2, _DELETE, keys.delete),
-    Command("exists", -2, _GET, keys.exists),
-    Command("type", 2, _GET, keys.type_),
+    *(Command(*astuple(row)) for row in ON_KEYS),
+    # two keys, and whole databases
     Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename),
-    Command("expire", -3, _PUT, expiry.expire(EX)),
-    Command("pexpire", -3, _PUT, expiry.expire(PX)),
-    Command("expireat", -3, _PUT, expiry.expire(EXAT)),
-    Command("pexpireat", -3, _PUT, expiry.expire(PXAT)),
-    Command("persist", 2, _PUT, expiry.persist),
-    Command("ttl", 2, _GET, expiry.ttl(EX)),
-    Command("pttl", 2, _GET, expiry.ttl(PX)),
-    Command("expiretime", 2, _GET, expiry.ttl(EXAT)),
-    Command("pexpiretime", 2, _GET, expiry.ttl(PXAT)),
-    # hashes
-    Command("hset", -4, _PUT, collections.hset),
-    Command("hmset", -4, _PUT, collections.hmset),
-    Command("hsetnx", 4, _PUT, collections.hsetnx),
-    Command("hincrby", 4, _GET + _PUT, collections.hincrby),
-    Command("hdel", -3, _PUT, collections.remove(Kind.HASH)),
-    Command("hget", 3, _GET, collections.hget),
-    Command("hmget", -3, _GET, collections.hmget),
-    Command("hgetall", 2, _GET, collections.hgetall),
-    Command("hexists", 3, _GET, collections.hexists),
-    Command("hlen", 2, _GET, collections.hlen),
-    Command("hstrlen", 3, _GET, collections.hstrlen),
-    Command("hkeys", 2, _GET, collections.hkeys),
-    Command("hvals", 2, _GET, collections.hvals),
-    Command("hscan", -3, _GET, collections.scan(Kind.HASH)),
-    # sets
-    Command("sadd", -3, _PUT, collections.sadd),
-    Command("srem", -3, _PUT, collections.remove(Kind.SET)),
-    Command("smembers", 2, _GET, collections.smembers),
-    Command("sismember", 3, _GET, collections.sismember),
-    Command("smismember", -3, _GET, collections.smismember),
-    Command("scard", 2, _GET, collections.scard),
-    Command("sscan", -3, _GET, collections.scan(Kind.SET)),
-    # whole databases
     Command("scan", -2, _LIST, run=keys.scan, reads_with=(b"TYPE", 2)),
     Command("keys", 2, _LIST, run=keys.keys),
     Command("dbsize", 1, _LIST, run=keys.dbsize),
@@ -175,8 +103,7 @@ def find(words: Words) -> Command:
     """
     name = words[0].lower()
     command = _PLAIN.get(name) or _subcommand(name, words)
-    if len(words) != command.arity and not 0 < -command.arity <= len(words):
-        raise wrong_count(command.name)
+    command.require_arity(words)
     return command
 
 

@@ -2,11 +2,19 @@
 
 from typing import Final, Literal, NamedTuple
 
-from dynamo.api.batches import LOOK, Outcome
+from dynamo.core.commands.command import (
+    Caller,
+    Plan,
+    Planner,
+    Words,
+    integer,
+    number_of,
+    on_key,
+    ready,
+)
+from dynamo.core.commands.replies import Failure, Reply, quoted
 from dynamo.core.datatypes.content import NUMBERS
-from dynamo.core.datatypes.operations import Touch
-from dynamo.resp.commands.command import Client, Plan, Planner, Words, integer, number_of, on_key
-from dynamo.resp.replies import Failure, Reply, quoted
+from dynamo.core.datatypes.operations import LOOK, Outcome, Touch
 
 _CONDITIONS: Final[dict[bytes, Literal["lasting", "expiring", "later", "sooner"]]] = {
     b"NX": "lasting",
@@ -29,11 +37,11 @@ class Scale(NamedTuple):
     unit_ms: int
     is_from_now: bool
 
-    def expiry(self, client: Client, words: Words, time: bytes, *, least: int = 1) -> Expiry:
+    def expiry(self, caller: Caller, words: Words, time: bytes, *, least: int = 1) -> Expiry:
         """What the argument `time` of a command names."""
         count = integer(time)
         time_ms = count * self.unit_ms
-        at_ms = time_ms + client.api.cluster_ms() if self.is_from_now else time_ms
+        at_ms = time_ms + caller.now_ms() if self.is_from_now else time_ms
         if count < least or time_ms not in NUMBERS or at_ms not in NUMBERS:
             raise Failure(f"ERR invalid expire time in '{words[0].lower().decode()}' command")
         return Expiry(max(at_ms, 0), time_ms if self.is_from_now else None)
@@ -48,7 +56,7 @@ PXAT: Final = Scale(1, is_from_now=False)
 def expire(scale: Scale) -> Planner:
     """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
 
-    def plan(client: Client, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> Plan:
         for word in words[3:]:
             if word.upper() not in _CONDITIONS:
                 raise Failure(f"ERR Unsupported option {quoted(word)}")
@@ -57,31 +65,37 @@ def expire(scale: Scale) -> Planner:
             raise Failure("ERR NX and XX, GT or LT options at the same time are not compatible")
         if {b"GT", b"LT"} <= given:
             raise Failure("ERR GT and LT options at the same time are not compatible")
-        at_ms, ttl_ms = scale.expiry(client, words, words[2], least=NUMBERS.start)
+        at_ms, ttl_ms = scale.expiry(caller, words, words[2], least=NUMBERS.start)
         only_if = tuple(_CONDITIONS[word] for word in sorted(given))
-        return on_key(client, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), number_of)
+        return on_key(caller, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), number_of)
 
     return plan
 
 
-def persist(client: Client, words: Words) -> Plan:
+def persist(caller: Caller, words: Words) -> Plan:
     """PERSIST key."""
-    return on_key(client, words[1], Touch(None, ("expiring",)), number_of)
+    return on_key(caller, words[1], Touch(None, ("expiring",)), number_of)
 
 
 def ttl(scale: Scale) -> Planner:
     """TTL key, and its relatives: -2 if it is missing, -1 if it never expires."""
 
-    def plan(client: Client, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> Plan:
         def render(outcome: Outcome) -> Reply:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
                 return -2 if found is None else -1
             # Inside an update, time stands still.
-            zero_ms = (outcome.number or client.api.cluster_ms()) if scale.is_from_now else 0
+            zero_ms = (outcome.number or caller.now_ms()) if scale.is_from_now else 0
             left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms
 
-        return on_key(client, words[1], LOOK, render)
+        return on_key(caller, words[1], LOOK, render)
 
     return plan
+
+
+def time(caller: Caller, _: Words) -> Plan:
+    """TIME: the cluster's, by which keys expire."""
+    seconds, milliseconds = divmod(caller.now_ms(), 1000)
+    return ready([b"%d" % seconds, b"%d" % (milliseconds * 1000)])

@@ -2,11 +2,8 @@
 
 from collections.abc import Sequence
 
-from dynamo.api.batches import Outcome
-from dynamo.core.datatypes.content import Kind, Node
-from dynamo.core.datatypes.operations import Add, Assign, Increment, Refusal, Remove
-from dynamo.resp.commands.command import (
-    Client,
+from dynamo.core.commands.command import (
+    Caller,
     Plan,
     Planner,
     Words,
@@ -17,8 +14,10 @@ from dynamo.resp.commands.command import (
     pairs,
     reading,
 )
-from dynamo.resp.commands.keys import cursor_of, scan_options
-from dynamo.resp.replies import OK, Failure, Members, Reply
+from dynamo.core.commands.keys import cursor_of, scan_options
+from dynamo.core.commands.replies import OK, Failure, Members, Reply
+from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.operations import Add, Assign, Increment, Outcome, Refusal, Remove
 
 
 def _field(node: Node, name: bytes) -> bytes | None:
@@ -44,25 +43,25 @@ sismember = reading(Kind.SET, lambda node, words: words[2] in node.children)
 smismember = reading(Kind.SET, lambda node, words: [name in node.children for name in words[2:]])
 
 
-def hset(client: Client, words: Words) -> Plan:
+def hset(caller: Caller, words: Words) -> Plan:
     """HSET key field value [field value ...]."""
-    return on_key(client, words[1], Assign(Kind.HASH, pairs(words, 2)), number_of)
+    return on_key(caller, words[1], Assign(Kind.HASH, pairs(words, 2)), number_of)
 
 
-def hmset(client: Client, words: Words) -> Plan:
+def hmset(caller: Caller, words: Words) -> Plan:
     """HMSET key field value [field value ...]."""
-    return on_key(client, words[1], Assign(Kind.HASH, pairs(words, 2)), lambda _: OK)
+    return on_key(caller, words[1], Assign(Kind.HASH, pairs(words, 2)), lambda _: OK)
 
 
-def hsetnx(client: Client, words: Words) -> Plan:
+def hsetnx(caller: Caller, words: Words) -> Plan:
     """HSETNX key field value."""
     assign = Assign(Kind.HASH, pairs(words, 2), only_if_missing=True)
-    return on_key(client, words[1], assign, number_of)
+    return on_key(caller, words[1], assign, number_of)
 
 
-def hincrby(client: Client, words: Words) -> Plan:
+def hincrby(caller: Caller, words: Words) -> Plan:
     """HINCRBY key field amount."""
-    plan = on_key(client, words[1], Increment(Kind.HASH, integer(words[3]), (words[2],)), number_of)
+    plan = on_key(caller, words[1], Increment(Kind.HASH, integer(words[3]), (words[2],)), number_of)
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         if outcomes[0].refusal is Refusal.NOT_A_NUMBER:
@@ -72,25 +71,25 @@ def hincrby(client: Client, words: Words) -> Plan:
     return Plan(plan.steps, render)
 
 
-def sadd(client: Client, words: Words) -> Plan:
+def sadd(caller: Caller, words: Words) -> Plan:
     """SADD key member [member ...]."""
-    return on_key(client, words[1], Add(Kind.SET, tuple(words[2:])), number_of)
+    return on_key(caller, words[1], Add(Kind.SET, tuple(words[2:])), number_of)
 
 
 def remove(kind: Kind) -> Planner:
     """HDEL key field [field ...], and SREM key member [member ...]."""
-    return lambda client, words: on_key(client, words[1], Remove(kind, tuple(words[2:])), number_of)
+    return lambda caller, words: on_key(caller, words[1], Remove(kind, tuple(words[2:])), number_of)
 
 
 def scan(kind: Kind) -> Planner:
     """HSCAN key cursor [MATCH pattern] [COUNT n], and SSCAN. The first page has everything."""
 
-    def plan(client: Client, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> Plan:
         cursor_of(words[2])
         try:
-            options = scan_options(client, words[3:], takes_type=False)
+            options = scan_options(caller, words[3:], takes_type=False)
         except Failure as failure:
-            return if_present(kind, failure, [b"0", []])(client, words)
+            return if_present(kind, failure, [b"0", []])(caller, words)
 
         def render(node: Node, _: Words) -> Reply:
             try:
@@ -101,6 +100,6 @@ def scan(kind: Kind) -> Planner:
                 return [b"0", names]
             return [b"0", [word for name in names for word in (name, node.children[name].text)]]
 
-        return reading(kind, render)(client, words)
+        return reading(kind, render)(caller, words)
 
     return plan

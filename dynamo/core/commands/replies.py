@@ -1,4 +1,4 @@
-"""Replies as Python values, and their bytes in RESP2 and RESP3. Pure."""
+"""Replies as Python values, and their bytes in RESP2 and RESP3."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -51,6 +51,11 @@ Reply: TypeAlias = (
 )
 
 OK: Final = Status(b"OK")
+
+
+def unsupported(why: str) -> Failure:
+    """The refusal of what Redis may run, and this store does not."""
+    return Failure(f"UNSUPPORTED {why}")
 
 
 def quoted(word: bytes) -> str:

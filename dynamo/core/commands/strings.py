@@ -3,12 +3,9 @@
 from collections.abc import Mapping
 from typing import Final, Literal
 
-from dynamo.api.batches import LOOK, Outcome
-from dynamo.core.datatypes.content import NUMBERS, Kind
-from dynamo.core.datatypes.operations import Append, Increment, SetText, Take, Touch
-from dynamo.resp.commands.command import (
+from dynamo.core.commands.command import (
     SYNTAX,
-    Client,
+    Caller,
     Plan,
     Planner,
     Words,
@@ -19,8 +16,10 @@ from dynamo.resp.commands.command import (
     pairs,
     reading,
 )
-from dynamo.resp.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
-from dynamo.resp.replies import OK, Failure, Reply
+from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
+from dynamo.core.commands.replies import OK, Failure, Reply
+from dynamo.core.datatypes.content import NUMBERS, Kind
+from dynamo.core.datatypes.operations import LOOK, Append, Increment, Outcome, SetText, Take, Touch
 
 _SCALES: Final = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
 _ONLY_IF: Final[dict[bytes | None, Literal["missing", "present"]]] = {
@@ -37,10 +36,10 @@ get = reading(Kind.STRING, lambda string, _: string.text if string.exists else N
 strlen = reading(Kind.STRING, lambda string, _: len(string.text))
 
 
-def set_(client: Client, words: Words) -> Plan:
+def set_(caller: Caller, words: Words) -> Plan:
     """SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
     chosen, time = _options(words[3:], _OF_SET)
-    at_ms, ttl_ms = _expiry(client, words, chosen, time)
+    at_ms, ttl_ms = _expiry(caller, words, chosen, time)
     setting = SetText(
         words[2],
         only_if=_ONLY_IF.get(chosen.get("if")),
@@ -49,73 +48,73 @@ def set_(client: Client, words: Words) -> Plan:
         returns_old="get" in chosen,
         ttl_ms=ttl_ms,
     )
-    return on_key(client, words[1], setting, _text_of if setting.returns_old else _ok_if_set)
+    return on_key(caller, words[1], setting, _text_of if setting.returns_old else _ok_if_set)
 
 
 def setex(scale: Scale) -> Planner:
     """SETEX key time value, and PSETEX."""
 
-    def plan(client: Client, words: Words) -> Plan:
-        at_ms, ttl_ms = scale.expiry(client, words, words[2])
+    def plan(caller: Caller, words: Words) -> Plan:
+        at_ms, ttl_ms = scale.expiry(caller, words, words[2])
         setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
-        return on_key(client, words[1], setting, _ok_if_set)
+        return on_key(caller, words[1], setting, _ok_if_set)
 
     return plan
 
 
-def setnx(client: Client, words: Words) -> Plan:
+def setnx(caller: Caller, words: Words) -> Plan:
     """SETNX key value."""
-    return on_key(client, words[1], SetText(words[2], only_if="missing"), number_of)
+    return on_key(caller, words[1], SetText(words[2], only_if="missing"), number_of)
 
 
-def getset(client: Client, words: Words) -> Plan:
+def getset(caller: Caller, words: Words) -> Plan:
     """GETSET key value."""
-    return on_key(client, words[1], SetText(words[2], returns_old=True), _text_of)
+    return on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
 
 
-def getdel(client: Client, words: Words) -> Plan:
+def getdel(caller: Caller, words: Words) -> Plan:
     """GETDEL key."""
-    return on_key(client, words[1], Take(), _text_of)
+    return on_key(caller, words[1], Take(), _text_of)
 
 
-def getex(client: Client, words: Words) -> Plan:
+def getex(caller: Caller, words: Words) -> Plan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     chosen, time = _options(words[2:], _OF_GETEX)
     if not chosen:
-        return get(client, words)
+        return get(caller, words)
     try:
-        at_ms, ttl_ms = _expiry(client, words, chosen, time)
+        at_ms, ttl_ms = _expiry(caller, words, chosen, time)
     except Failure as failure:
-        return if_present(Kind.STRING, failure, None)(client, words)
+        return if_present(Kind.STRING, failure, None)(caller, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
-    return on_key(client, words[1], touch, _text_of)
+    return on_key(caller, words[1], touch, _text_of)
 
 
-def append(client: Client, words: Words) -> Plan:
+def append(caller: Caller, words: Words) -> Plan:
     """APPEND key value."""
-    return on_key(client, words[1], Append(words[2]), number_of)
+    return on_key(caller, words[1], Append(words[2]), number_of)
 
 
-def mget(client: Client, words: Words) -> Plan:
+def mget(caller: Caller, words: Words) -> Plan:
     """MGET key [key ...]. A key of another kind counts as missing."""
-    steps = [(client.key(name), LOOK) for name in words[1:]]
+    steps = [(caller.key(name), LOOK) for name in words[1:]]
     return Plan(steps, lambda outcomes: list(map(_text_of, outcomes)))
 
 
-def mset(client: Client, words: Words) -> Plan:
+def mset(caller: Caller, words: Words) -> Plan:
     """MSET key value [key value ...]."""
-    steps = [(client.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
+    steps = [(caller.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
     return Plan(steps, lambda _: OK)
 
 
 def increment(sign: int) -> Planner:
     """INCR key, and INCRBY key amount; with the sign -1, DECR and DECRBY."""
 
-    def plan(client: Client, words: Words) -> Plan:
+    def plan(caller: Caller, words: Words) -> Plan:
         by = sign * (integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")
-        return on_key(client, words[1], Increment(Kind.STRING, by), number_of)
+        return on_key(caller, words[1], Increment(Kind.STRING, by), number_of)
 
     return plan
 
@@ -134,9 +133,9 @@ def _options(words: Words, groups: Mapping[bytes, str]) -> tuple[dict[str, bytes
 
 
 def _expiry(
-    client: Client, words: Words, chosen: Mapping[str, bytes], time: bytes | None
+    caller: Caller, words: Words, chosen: Mapping[str, bytes], time: bytes | None
 ) -> Expiry:
-    return Expiry() if time is None else _SCALES[chosen["expiry"]].expiry(client, words, time)
+    return Expiry() if time is None else _SCALES[chosen["expiry"]].expiry(caller, words, time)
 
 
 def _ok_if_set(outcome: Outcome) -> Reply:

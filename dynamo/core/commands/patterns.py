@@ -6,12 +6,12 @@ search is linear for plain text; with `?` or `[`, it takes the name's length tim
 """
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from functools import cached_property
 from typing import Final
 
-from dynamo.api.pace import Pace
-from dynamo.resp.failures import unsupported
+from dynamo.core.commands.replies import unsupported
+from dynamo.core.steps import Steps
 
 PATTERN_BYTES_MAX: Final = 1024
 
@@ -41,9 +41,9 @@ class _Part:
 
 
 class Pattern:
-    """Selects names, and counts the work in a `Pace`."""
+    """Selects names, and counts the work."""
 
-    def __init__(self, text: bytes, pace: Pace) -> None:
+    def __init__(self, text: bytes, pace: Steps) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
         if len(text) > PATTERN_BYTES_MAX:
             raise unsupported(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
@@ -66,16 +66,10 @@ class Pattern:
         self._pace.steps += steps
         return list(filter(self._matches, names))
 
-    async def select_keys(self, names: Iterable[bytes]) -> list[bytes]:
-        """The names that match, with pauses. No key is long enough to need one within it."""
-        found, pace = [], self._pace
-        for name in names:
-            pace.steps += self._steps(name)
-            if self._matches(name):
-                found.append(name)
-            if pace.is_due:
-                await pace.pause()
-        return found
+    def matches_key(self, name: bytes) -> bool:
+        """Whether a key matches. None is long enough for that to take too long."""
+        self._pace.steps += self._steps(name)
+        return self._matches(name)
 
     @cached_property
     def _parts(self) -> list[_Part]:

@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.api.pace import Pace
-from dynamo.resp.patterns import Pattern
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.steps import Steps
 
 
 def matcher(text):
-    return lambda name: Pattern(text, Pace()).select([name])
+    return lambda name: Pattern(text, Steps()).select([name])
 
 
 @given(

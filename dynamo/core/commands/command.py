@@ -1,0 +1,156 @@
+"""What a command is, and what the functions of all commands share."""
+
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from dynamo.core.commands.replies import Failure, Reply
+from dynamo.core.datatypes.content import Kind, Node, parse_number
+from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Refusal, Result
+from dynamo.core.ids import Key
+from dynamo.core.steps import DECODED_BYTES_PER_STEP, Steps
+from dynamo.core.users.permissions import Permission
+
+SYNTAX: Final = "ERR syntax error"
+NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
+
+_WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
+_REFUSALS: Final = {
+    Refusal.WRONG_KIND: _WRONG_TYPE,
+    Refusal.NOT_A_NUMBER: NOT_AN_INTEGER,
+    Refusal.OVERFLOW: "ERR increment or decrement would overflow",
+}
+
+
+class Caller(Protocol):
+    """Who sends a command: a client or a script."""
+
+    @property
+    def pace(self) -> Steps:
+        """Counts the work."""
+
+    def key(self, name: bytes) -> Key:
+        """The key with this name. Raises if the caller cannot use it."""
+
+    def now_ms(self) -> int:
+        """The cluster's time."""
+
+
+class Plan(Struct, frozen=True):
+    """A command as operations on keys, which a pipeline or a MULTI can run with those of others.
+
+    Attributes:
+        steps: the operations.
+        render: makes the reply of their outcomes. It returns a `Failure`, and never raises one.
+    """
+
+    steps: Sequence[tuple[Key, Operation]]
+    render: Callable[[Sequence[Outcome]], Reply]
+
+
+Words: TypeAlias = Sequence[bytes]
+"""A command's name and its arguments."""
+
+Planner: TypeAlias = Callable[[Caller, Words], Plan]
+
+_Caller = TypeVar("_Caller", bound=Caller)
+
+
+class Row(Struct, Generic[_Caller], frozen=True):
+    """A command in a table.
+
+    Attributes:
+        name: with `|` before a subcommand.
+        arity: the number of words, with the name; -n for n or more.
+        needs: the permissions on the selected database; none for only a login; None not even that.
+        plan: turns it into operations on keys.
+        reads_with: an option with which it also needs `riak_kv.get`, and its first place.
+    """
+
+    name: str
+    arity: int
+    needs: tuple[Permission, ...] | None
+    plan: Callable[[_Caller, Words], Plan] | None = None
+    reads_with: tuple[bytes, int] | None = None
+
+    def require_arity(self, words: Words) -> None:
+        """Raise a `Failure` if the number of arguments is wrong."""
+        if len(words) != self.arity and not 0 < -self.arity <= len(words):
+            raise wrong_count(self.name)
+
+    def needs_for(self, words: Words) -> Sequence[Permission]:
+        """The permissions for these arguments."""
+        needs = self.needs or ()
+        if self.reads_with is None:
+            return needs
+        option, start = self.reads_with
+        return (*needs, Permission.GET) if option in map(bytes.upper, words[start:]) else needs
+
+
+def ready(reply: Reply) -> Plan:
+    """The plan of a command that needs no key."""
+    return Plan((), lambda _: reply)
+
+
+def on_key(
+    caller: Caller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
+) -> Plan:
+    """The plan of one operation. If that is refused, the reply is Redis's error."""
+
+    def rendered(outcomes: Sequence[Outcome]) -> Reply:
+        (outcome,) = outcomes
+        _count_decoding(caller, outcome)
+        return render(outcome) if outcome.refusal is None else Failure(_REFUSALS[outcome.refusal])
+
+    return Plan([(caller.key(name), operation)], rendered)
+
+
+def _count_decoding(caller: Caller, outcome: Outcome) -> None:
+    if isinstance(outcome, Result):
+        caller.pace.steps += len(outcome.packed) // DECODED_BYTES_PER_STEP
+
+
+def number_of(outcome: Outcome) -> Reply:
+    """The reply of most writes."""
+    return outcome.number
+
+
+def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
+    """A command that shows something of a key of this kind. A missing key is an empty one."""
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        def rendered(outcomes: Sequence[Outcome]) -> Reply:
+            _count_decoding(caller, outcomes[0])
+            found = outcomes[0].found
+            if found is not None and found.kind is not kind:
+                return Failure(_WRONG_TYPE)
+            return render(Node() if found is None else found.root, words)
+
+        return Plan([(caller.key(words[1]), LOOK)], rendered)
+
+    return plan
+
+
+def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
+    """A command with a wrong argument that Redis looks at only after it has found the key."""
+    return reading(kind, lambda node, _: failure if node.exists else otherwise)
+
+
+def integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
+    """An argument as a number of 64 bits."""
+    if (number := parse_number(word)) is None:
+        raise Failure(otherwise)
+    return number
+
+
+def pairs(words: Words, start: int) -> dict[bytes, bytes]:
+    """The names and values from `start` on; the last value of a name counts."""
+    if (len(words) - start) % 2:
+        raise wrong_count(words[0].lower().decode())
+    return dict(zip(words[start::2], words[start + 1 :: 2], strict=True))
+
+
+def wrong_count(name: str) -> Failure:
+    """The error for a command with too few or too many arguments."""
+    return Failure(f"ERR wrong number of arguments for '{name}' command")

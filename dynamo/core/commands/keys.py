@@ -1,0 +1,62 @@
+"""Commands for keys of any kind, and the arguments that all scans share."""
+
+import re
+from typing import NamedTuple
+
+from dynamo.core.commands.command import SYNTAX, Caller, Plan, Words, integer, on_key
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import Failure, Reply, Status, quoted
+from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
+
+
+class ScanOptions(NamedTuple):
+    """The options of SCAN, HSCAN and SSCAN; `kind` is None for any."""
+
+    count_min: int
+    pattern: Pattern
+    kind: str | None
+
+
+def delete(caller: Caller, words: Words) -> Plan:
+    """DEL key [key ...], and UNLINK."""
+    steps = [(caller.key(name), Delete()) for name in words[1:]]
+    return Plan(steps, lambda outcomes: sum(one.number for one in outcomes))
+
+
+def exists(caller: Caller, words: Words) -> Plan:
+    """EXISTS key [key ...]."""
+    steps = [(caller.key(name), LOOK) for name in words[1:]]
+    return Plan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
+
+
+def type_(caller: Caller, words: Words) -> Plan:
+    """TYPE key."""
+
+    def render(outcome: Outcome) -> Reply:
+        found = outcome.found
+        return Status(b"none" if found is None else found.kind.encode())
+
+    return on_key(caller, words[1], LOOK, render)
+
+
+def cursor_of(word: bytes) -> int:
+    """Parse a cursor as C's `strtoul` does, and with it Redis."""
+    if not re.fullmatch(rb"([+-]?[0-9]{1,20})?", word) or abs(int(word or 0)) >= 2**64:
+        raise Failure("ERR invalid cursor")
+    return int(word or 0) % 2**64
+
+
+def scan_options(caller: Caller, words: Words, *, takes_type: bool) -> ScanOptions:
+    """Parse the options after a cursor."""
+    count, pattern, kind = 10, b"*", None
+    for at in range(0, len(words), 2):
+        match words[at].upper(), *words[at + 1 : at + 2]:
+            case b"COUNT", value if (count := integer(value)) > 0:
+                pass
+            case b"MATCH", value:
+                pattern = value
+            case b"TYPE", value if takes_type:
+                kind = quoted(value.lower())
+            case _:
+                raise Failure(SYNTAX)
+    return ScanOptions(count, Pattern(pattern, caller.pace), kind)

@@ -1,0 +1,71 @@
+"""The table of the commands on keys. A script can call exactly these."""
+
+from typing import Final
+
+from dynamo.core.commands import collections, expiry, keys, strings
+from dynamo.core.commands.command import Caller, Row
+from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.users.permissions import Permission
+
+_GET: Final = (Permission.GET,)
+_PUT: Final = (Permission.PUT,)
+_DELETE: Final = (Permission.DELETE,)
+
+ON_KEYS: Final[tuple[Row[Caller], ...]] = (
+    Row("time", 1, (), expiry.time),
+    # strings and counters
+    Row("get", 2, _GET, strings.get),
+    Row("mget", -2, _GET, strings.mget),
+    Row("strlen", 2, _GET, strings.strlen),
+    Row("set", -3, _PUT, strings.set_, reads_with=(b"GET", 3)),
+    Row("setex", 4, _PUT, strings.setex(EX)),
+    Row("psetex", 4, _PUT, strings.setex(PX)),
+    Row("setnx", 3, _PUT, strings.setnx),
+    Row("mset", -3, _PUT, strings.mset),
+    Row("append", 3, _GET + _PUT, strings.append),
+    Row("getset", 3, _GET + _PUT, strings.getset),
+    Row("getex", -2, _GET + _PUT, strings.getex),
+    Row("getdel", 2, _GET + _DELETE, strings.getdel),
+    Row("incr", 2, _GET + _PUT, strings.increment(1)),
+    Row("incrby", 3, _GET + _PUT, strings.increment(1)),
+    Row("decr", 2, _GET + _PUT, strings.increment(-1)),
+    Row("decrby", 3, _GET + _PUT, strings.increment(-1)),
+    # any key
+    Row("del", -2, _DELETE, keys.delete),
+    Row("unlink", -2, _DELETE, keys.delete),
+    Row("exists", -2, _GET, keys.exists),
+    Row("type", 2, _GET, keys.type_),
+    Row("expire", -3, _PUT, expiry.expire(EX)),
+    Row("pexpire", -3, _PUT, expiry.expire(PX)),
+    Row("expireat", -3, _PUT, expiry.expire(EXAT)),
+    Row("pexpireat", -3, _PUT, expiry.expire(PXAT)),
+    Row("persist", 2, _PUT, expiry.persist),
+    Row("ttl", 2, _GET, expiry.ttl(EX)),
+    Row("pttl", 2, _GET, expiry.ttl(PX)),
+    Row("expiretime", 2, _GET, expiry.ttl(EXAT)),
+    Row("pexpiretime", 2, _GET, expiry.ttl(PXAT)),
+    # hashes
+    Row("hset", -4, _PUT, collections.hset),
+    Row("hmset", -4, _PUT, collections.hmset),
+    Row("hsetnx", 4, _PUT, collections.hsetnx),
+    Row("hincrby", 4, _GET + _PUT, collections.hincrby),
+    Row("hdel", -3, _PUT, collections.remove(Kind.HASH)),
+    Row("hget", 3, _GET, collections.hget),
+    Row("hmget", -3, _GET, collections.hmget),
+    Row("hgetall", 2, _GET, collections.hgetall),
+    Row("hexists", 3, _GET, collections.hexists),
+    Row("hlen", 2, _GET, collections.hlen),
+    Row("hstrlen", 3, _GET, collections.hstrlen),
+    Row("hkeys", 2, _GET, collections.hkeys),
+    Row("hvals", 2, _GET, collections.hvals),
+    Row("hscan", -3, _GET, collections.scan(Kind.HASH)),
+    # sets
+    Row("sadd", -3, _PUT, collections.sadd),
+    Row("srem", -3, _PUT, collections.remove(Kind.SET)),
+    Row("smembers", 2, _GET, collections.smembers),
+    Row("sismember", 3, _GET, collections.sismember),
+    Row("smismember", -3, _GET, collections.smismember),
+    Row("scard", 2, _GET, collections.scard),
+    Row("sscan", -3, _GET, collections.scan(Kind.SET)),
+)

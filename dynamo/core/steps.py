@@ -1,0 +1,21 @@
+"""Work is counted in steps instead of time, so a request is treated alike on every machine.
+
+A step is about a microsecond: one word parsed, one element of a reply, 128 bytes compared with a
+pattern.
+"""
+
+from typing import Final
+
+DECODED_BYTES_PER_STEP: Final = 32
+"""Of a stored value, which may be a data type of many small members."""
+
+
+class Steps:
+    """The work for one client, request or script.
+
+    Attributes:
+        steps: all so far. Whoever works adds to it.
+    """
+
+    def __init__(self) -> None:
+        self.steps = 0
