@@ -25,6 +25,7 @@ class Limits(Struct, frozen=True):
 
     object_bytes_max: int
     siblings_max: int
+    siblings_bytes_max: int
     level: int
     is_redis_database: bool
 

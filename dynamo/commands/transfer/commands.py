@@ -124,6 +124,8 @@ def import_(
         bucket = client.bucket(name, bucket_type=bucket_type)
         requests = Requests(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         destination = Destination(bucket, requests, as_objects=objects)
+        if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
+            Progress.say("warning: Redis clients cannot read this bucket, only databases 0 to 15")
         storable = destination.storable
         total = None
         if file.seekable():

@@ -25,6 +25,7 @@ class Destination:
     """The bucket of an import.
 
     Attributes:
+        is_redis: values become keys of Redis clients.
         ttl_s: the bucket's own; 0 if it has none, or if that cannot be read.
     """
 
@@ -50,8 +51,8 @@ class Destination:
         self._limits = limits = requests.limits()
         if limits is None and requests.bucket.bucket_type == REDIS_TYPE and not as_objects:
             raise Unsupported("without --objects, Redis keys cannot be imported", definite=True)
-        self._is_redis = bool(limits and limits.is_redis_database and not as_objects)
-        self.ttl_s = 0 if self._is_redis else lifetime_of(properties).ttl_s
+        self.is_redis = bool(limits and limits.is_redis_database and not as_objects)
+        self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s
 
     def storable(self, entries: Iterable[Entry]) -> Iterator[Entry]:
         """The entries as they will be stored.
@@ -61,7 +62,8 @@ class Destination:
         """
         for entry in entries:
             try:
-                self._check_siblings(len(entry.siblings))
+                if len(entry.siblings) > 1:
+                    self._check_siblings(entry.siblings)
                 for place, sibling in enumerate(entry.siblings):
                     if not sibling.value.deleted:
                         entry.siblings[place] = self._checked(sibling, len(entry.siblings) == 1)
@@ -69,15 +71,22 @@ class Destination:
                 raise BadLine(entry.line, error) from None
             yield entry
 
-    def _check_siblings(self, count: int) -> None:
-        if count > 1 and self._why_no_siblings:
+    def _check_siblings(self, siblings: list[Sibling]) -> None:
+        if self._why_no_siblings:
             raise BadRequest(f"its key has siblings, and {self._why_no_siblings}")
-        if self._limits and count > (most := self._limits.siblings_max):
+        if self._limits is None:
+            return
+        if (count := len(siblings)) > (most := self._limits.siblings_max):
             raise BadRequest(f"its key has {count} siblings, and the nodes' siblings_max is {most}")
+        size_bytes = sum(value_bytes(sibling.value) for sibling in siblings)
+        if size_bytes > (most := self._limits.siblings_bytes_max):
+            raise BadRequest(
+                f"its siblings take {size_bytes} bytes, and the nodes' siblings_bytes_max is {most}"
+            )
 
     def _checked(self, sibling: Sibling, is_alone: bool) -> Sibling:
         value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
-        is_redis = self._is_redis and not sibling.is_object
+        is_redis = self.is_redis and not sibling.is_object
         is_collection = value.content_type in (redis_values.HASH_TYPE, redis_values.SET_TYPE)
         if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
             raise BadRequest(

@@ -14,6 +14,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Final, cast
 
+from dynamo.api.objects import value_bytes
 from dynamo.client.bulk.writes import Put
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
@@ -167,7 +168,7 @@ def _pages(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
                 yield page
                 page, size_bytes = {}, 0
             page[entry.key] = entry
-            size_bytes += sum([len(sibling.value.body) for sibling in entry.siblings])
+            size_bytes += sum([value_bytes(sibling.value) for sibling in entry.siblings])
     except DynamoError:
         yield page
         raise

@@ -6,6 +6,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
+from dynamo.api.objects import value_bytes
 from dynamo.client.values import Found
 from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.lines import BadLine
@@ -19,6 +20,8 @@ from dynamo.errors import BadRequest
 
 JSON_TYPE: Final = "application/json"
 SIBLINGS_MAX: Final = 10_000
+ENTRY_BYTES_MAX: Final = 512 * 2**20
+"""Of all siblings of a key, which are held together."""
 
 OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
 
@@ -81,17 +84,19 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[Entry]:
     Raises:
         BadLine: one cannot be stored, or siblings are missing.
     """
-    entry, count = Entry(0, b"", []), 0
+    entry, count, size_bytes = Entry(0, b"", []), 0, 0
     for line, record in records:
         try:
             key, sibling = check_key(record.name()), _sibling_of(record)
         except (BadRequest, ValueError) as error:
             raise BadLine(line, error) from None
         if len(entry.siblings) == count:
-            entry, count = Entry(line, key, []), record.siblings
+            entry, count, size_bytes = Entry(line, key, []), record.siblings, 0
         elif (key, record.siblings) != (entry.key, count):
             break
         entry.siblings.append(sibling)
+        if count > 1 and (size_bytes := size_bytes + value_bytes(sibling.value)) > ENTRY_BYTES_MAX:
+            raise BadLine(line, f"the siblings of a key have at most {ENTRY_BYTES_MAX} bytes")
         if len(entry.siblings) == count:
             yield entry
     if len(entry.siblings) < count:
@@ -142,6 +147,6 @@ def records_of(
         record.siblings, record.object = count, is_redis and not is_of_redis(value)
         if ttl_s is not None:
             record.expires_at = instant_text(now_s + ttl_s)
-        elif says_never:
+        elif says_never and (record.object or not is_redis):
             record.ttl_s = 0
         yield record

@@ -34,7 +34,13 @@ class TransferRequests:
         api, config = self._api, self._api.config
         api.buckets.properties(target.bucket_type, target.bucket)
         is_database = self._is_database(target)
-        limits = Limits(config.object_bytes_max, config.siblings_max, api.level, is_database)
+        limits = Limits(
+            config.object_bytes_max,
+            config.siblings_max,
+            config.siblings_bytes_max,
+            api.level,
+            is_database,
+        )
         return Reply(200, JSON + VARY, msgspec.json.encode(limits))
 
     async def read(self, request: Request, target: Target, query: str) -> Reply:

@@ -26,6 +26,7 @@ _LIMITS: Final = record(
     {
         "object_bytes_max": of("The node's setting.", WHOLE),
         "siblings_max": of("The node's setting.", WHOLE),
+        "siblings_bytes_max": of("The node's setting.", WHOLE),
         "level": of("The cluster's level.", WHOLE),
         "is_redis_database": of("Whether Redis clients use the bucket.", FLAG),
     },

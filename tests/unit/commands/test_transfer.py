@@ -18,7 +18,10 @@ from tests.unit.http.talk import serving
 
 @pytest.fixture
 async def at():
-    async with running(object_bytes_max=1000) as node, serving(node) as server:
+    async with (
+        running(object_bytes_max=1000, siblings_bytes_max=9000) as node,
+        serving(node) as server,
+    ):
         url = f"http://127.0.0.1:{server.port}"
         async with Client([url]) as client:
             yield SimpleNamespace(url=url, node=node, client=client)
@@ -122,6 +125,7 @@ async def test_a_key_that_fails_is_named_with_its_line(at, file, monkeypatch):
         ("default", [{"value": "5", "content_type": "application/riak_counter"}]),
         ("default", [{"value": ["a"], "content_type": "application/riak_set"}]),
         ("multi", [{"value": "", "siblings": 101}] * 101),
+        ("multi", [{"value": "x" * 900, "siblings": 11}] * 11),
         ("redis", [{"value": "x" * 990}]),
         ("redis", [{"value": "", "meta": {"by": "me"}}]),
         ("redis", [{"value": "", "siblings": 2}] * 2),

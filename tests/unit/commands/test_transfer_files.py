@@ -191,6 +191,14 @@ def test_a_hash_or_set_of_any_bytes_is_read_back_exactly(held):
     assert as_redis_value(as_value(held)) == held
 
 
+def test_the_siblings_of_a_key_are_bounded_together(monkeypatch):
+    monkeypatch.setattr("dynamo.commands.transfer.records.ENTRY_BYTES_MAX", 250)
+    two = f"a,{'x' * 80},2\n" * 2
+    assert len(entries(f"key,value,siblings\n{two}{two}")) == 2
+    with pytest.raises(BadLine, match="line 4"):
+        entries(f"key,value,siblings\n{two}{two}".replace(",2", ",4"))
+
+
 def test_a_key_may_be_called_total():
     assert pairs("key,value\ntotal,\nsum,5\n") == [("total", ""), ("sum", "5")]
 
