@@ -240,6 +240,9 @@ class NodeConfig:
             names are refused, because a web page may have sent them: its own name can be made to
             resolve to this machine (DNS rebinding).
         redis_port: port of `http_host` on which it listens for Redis clients; 0 for none.
+        redis_advertise_host: the host that nodes, as Sentinels, name to Redis clients for this
+            node; "" for `advertise_host` or `http_host`. Set it behind address translation.
+        redis_advertise_port: the port that they name; 0 for `redis_port`.
         rpc_host: host on which it listens for other nodes.
         rpc_port: port on which it listens for other nodes.
         advertise_host: host at which other nodes and clients can reach it; "" for `rpc_host` and
@@ -319,6 +322,8 @@ class NodeConfig:
     http_port: _Port = 8098
     http_names: _HostNames = ()
     redis_port: _OptionalPort = 0
+    redis_advertise_host: _AdvertiseHost = ""
+    redis_advertise_port: _OptionalPort = 0
     rpc_host: _Host = "127.0.0.1"
     rpc_port: _Port = 9098
     advertise_host: _AdvertiseHost = ""
@@ -362,7 +367,7 @@ class NodeConfig:
     log_format: _LogFormat = "text"
 
     def __post_init__(self) -> None:
-        for name in ("http_host", "rpc_host", "advertise_host"):
+        for name in ("http_host", "rpc_host", "advertise_host", "redis_advertise_host"):
             if not _is_host(host := getattr(self, name)):
                 raise ConfigError(
                     f"[node] {name} is {host!r}, but must be a host name or address without port"
@@ -374,11 +379,11 @@ class NodeConfig:
                 "[node] advertise_host is empty, but must be set to what others can dial,"
                 " as rpc_host or http_host is a wildcard"
             )
-        if self.advertise_host in WILDCARD_HOSTS:
-            raise ConfigError(
-                f"[node] advertise_host is {self.advertise_host!r}, but must be"
-                " what others can dial"
-            )
+        for name in ("advertise_host", "redis_advertise_host"):
+            if (host := getattr(self, name)) in WILDCARD_HOSTS:
+                raise ConfigError(f"[node] {name} is {host!r}, but must be what others can dial")
+        if (self.redis_advertise_host or self.redis_advertise_port) and not self.redis_port:
+            raise ConfigError("[node] a Redis address is advertised, but redis_port is not set")
         if self.rpc_port == self.http_port and (has_wildcard or self.rpc_host == self.http_host):
             raise ConfigError(f"[node] rpc_port is {self.rpc_port}, but must differ from http_port")
         if self.redis_port and self.redis_port in (self.http_port, self.rpc_port):
@@ -447,6 +452,14 @@ class NodeConfig:
     def advertised_http(self) -> Address:
         """The address that the node advertises to clients."""
         return Address(self.advertise_host or self.http_host, self.http_port)
+
+    @property
+    def advertised_redis(self) -> Address | None:
+        """The address that Sentinels name to Redis clients; None without a `redis_port`."""
+        host = self.redis_advertise_host or self.advertised_http.host
+        return (
+            Address(host, self.redis_advertise_port or self.redis_port) if self.redis_port else None
+        )
 
     @property
     def advertised_rpc(self) -> Address:

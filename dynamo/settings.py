@@ -45,6 +45,8 @@ OWN: Final = (
     "data_dir",
     "http_port",
     "redis_port",
+    "redis_advertise_host",
+    "redis_advertise_port",
     "rpc_port",
     "seeds",
     "peer_addresses",
@@ -53,6 +55,8 @@ OWN: Final = (
 # Release 0.1.0 refuses a file with one of these, so they are written only if they are set.
 _NEWER: Final = (
     "redis_port",
+    "redis_advertise_host",
+    "redis_advertise_port",
     "logins",
     "certs_dir",
     "peer_tls",

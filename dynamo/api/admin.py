@@ -23,6 +23,7 @@ from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
 from dynamo.node.node import Node
+from dynamo.node.reports.machine import resident_bytes
 from dynamo.node.reports.shared import Shared
 from dynamo.tls.certificates import Certificates
 
@@ -56,6 +57,7 @@ class Admin:
         self._buckets = buckets
         reports, ask = node.reports, node.reports.inquiry.ask
         self.statistics = node.statistics
+        self.resident_bytes = resident_bytes
         self.hints = reports.own.hints
         self.tombstones = reports.own.tombstones
         self.wait_for_hints = node.maintenance.handoff.wait

@@ -52,6 +52,7 @@ class Api:
         memory_bytes_max: for the values that arrive, and as much for large answers.
         large_answers: the answers that clients have not read yet.
         config: the node's settings.
+        cluster_name: as in the settings.
         tls: for the `Listener` of each door.
         random_bits: its source of randomness.
     """
@@ -74,6 +75,7 @@ class Api:
         """
         self._node = node
         self.config = config = node.config
+        self.cluster_name = node.cluster.name
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)

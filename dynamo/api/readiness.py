@@ -1,4 +1,4 @@
-"""Whether clients of a door should be sent to this node: what a load balancer asks.
+"""Whether clients of a door should be sent to this node: what a balancer or Sentinel asks.
 
 A node that is cut off from its peers is healthy, and fails every request. It knows that from its
 heartbeats, so the answer costs no message.
@@ -8,12 +8,12 @@ every node once two of five are down, and could not tell the larger side of a sp
 """
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
-from dynamo.api.databases import Databases
+from dynamo.api.databases import DATABASES, Databases
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, type_prefix
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.reports.quorum_rules import partitions_served
 from dynamo.core.reports.vitals import Quorums
 from dynamo.errors import DynamoError
@@ -32,12 +32,18 @@ _BUCKET_TYPES: Final = {Door.HTTP: DEFAULT_BUCKET_TYPE, Door.REDIS: REDIS_TYPE}
 
 
 class Readiness:
-    """Tells why a door of this node should get no clients now."""
+    """Tells why a door of this node should get no clients now.
+
+    Attributes:
+        redis_closed: why the Redis port takes no connections, or "".
+    """
 
     def __init__(self, node: Node, databases: Databases, unready: Callable[[], str]) -> None:
         """`unready` gives the reason that lies with this node alone, or ""."""
         self._view = node.view
-        self._has_redis_port = bool(node.config.redis_port)
+        self.redis_closed = "" if node.config.redis_port else "the node has no redis_port"
+        self._redis_addresses = node.redis_addresses
+        self._redis_addresses.is_ready = lambda: not self.obstacle(Door.REDIS)
         self._databases = databases
         self._unready = unready
 
@@ -47,20 +53,36 @@ class Readiness:
             return reason
         try:
             if door is Door.REDIS:
-                if not self._has_redis_port:
-                    return "the node has no redis_port"
+                if self.redis_closed:
+                    return self.redis_closed
                 self._databases.require_usable()
-            return self._lack_of_quorum(_BUCKET_TYPES[door])
+            return self._lack_of_quorum(Bucket(_BUCKET_TYPES[door], b""))
         except DynamoError as error:  # also a default quorum above n_val
             return str(error)
 
-    def _lack_of_quorum(self, bucket_type: bytes) -> str:
+    def redis_nodes(self) -> dict[NodeId, Address]:
+        """The nodes that should get Redis clients, and where clients reach them."""
+        return self._redis_addresses.ready()
+
+    def databases_without_quorum(self, among: Iterable[Bucket] = DATABASES) -> set[Bucket]:
+        """The databases whose clients should leave, because this node misses too many peers."""
+        if self._view.peers() <= self._view.reachable:
+            return set()
+        try:
+            self._databases.require_usable()
+            return set(filter(self._lack_of_quorum, among))
+        except DynamoError:  # each command says so
+            return set()
+
+    def _lack_of_quorum(self, bucket: Bucket) -> str:
+        """`bucket` has the empty name for a whole type."""
         view = self._view
-        properties = view.properties.of(Bucket(bucket_type, b""))
+        properties = view.properties.of(bucket)
+        prefix = encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)
         assert properties is not None, "the type of a usable door is active"
         served = partitions_served(
             view.ring,
-            view.overrides.of(type_prefix(bucket_type), properties.n_val),
+            view.overrides.of(prefix, properties.n_val),
             Quorums(properties.read_quorum(), properties.write_quorum()),
             frozenset(view.reachable),
         )

@@ -45,6 +45,7 @@ def configs_of(config: NodeConfig, processes: int) -> list[NodeConfig]:
 def _of_process(config: NodeConfig, number: int) -> NodeConfig:
     if number == 1:
         return config
+    advertised_port = config.redis_advertise_port
     return replace(
         config,
         node_id=process_id(config.node_id, number),
@@ -53,6 +54,7 @@ def _of_process(config: NodeConfig, number: int) -> NodeConfig:
         http_port=config.http_port + number - 1,
         rpc_port=config.rpc_port + number - 1,
         redis_port=config.redis_port and config.redis_port + number - 1,
+        redis_advertise_port=advertised_port and advertised_port + number - 1,
     )
 
 
@@ -61,7 +63,7 @@ def _check_fit(config: NodeConfig, processes: int) -> None:
         raise ConfigError(f"[node] node_id is too long: {last} has more than 64 characters")
     ports = {name: port for name in _PORTS if (port := getattr(config, name))}
     need = f"{processes} processes need {processes} ports from each on"
-    for name, port in ports.items():
+    for name, port in (*ports.items(), ("redis_advertise_port", config.redis_advertise_port)):
         if port + processes - 1 > 65535:
             raise ConfigError(f"[node] {name} is {port}, but {need}, and the last port is 65535")
     for one, other in combinations(ports, 2):

@@ -38,6 +38,7 @@ from dynamo.node.membership.joining import Joining
 from dynamo.node.membership.marks import Marks
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.publishing import Publisher
+from dynamo.node.membership.redis_addresses import RedisAddresses
 from dynamo.node.membership.removal import Removal
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.upgrade import Upgrade
@@ -217,6 +218,7 @@ class Assembly(ABC):
         self.bucket_types = self._make_bucket_types(publisher)
         self.user_publisher = UserPublisher(self.view, publisher, self._send)
         self.removal = Removal(self.view, publisher, self.links.peers, self.gate)
+        self.redis_addresses = RedisAddresses(self.view, self._send, config.advertised_redis)
 
         self._parts: list[Part] = [
             self._tasks,
@@ -238,6 +240,7 @@ class Assembly(ABC):
             self.request_log,
             self.listing,
             self.bucket_types,
+            self.redis_addresses,
             *self.maintenance.parts,
         ]
         recorder = Recorder(self.stats, self._loop.time, wall_ms)

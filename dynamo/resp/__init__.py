@@ -1,6 +1,7 @@
 """The Redis protocol (RESP2 and RESP3): parses commands, calls `api/`, and renders replies.
 
 server.py, connection.py   sockets, and the memory of what waits
+failover.py                moves clients to other nodes, as a Sentinel does
 session.py                 one client's commands: logins, pipelines, MULTI
 commands/                  the table of all commands; those on keys are in `core/commands/`
 parser.py, output.py       the bytes

@@ -6,13 +6,15 @@ command is run, but its input is still taken, up to a bound; otherwise both side
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from itertools import chain
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
 from dynamo.api.logins import origin_of
-from dynamo.resp.commands.command import Client
+from dynamo.core.commands.replies import Reply, encode
+from dynamo.resp.commands.command import Client, Totals
 from dynamo.resp.session import Session
 
 log = logging.getLogger(__name__)
@@ -39,6 +41,10 @@ class Clients(Protocol):
     tasks: set[asyncio.Task[None]]
     is_stopped: bool
 
+    @property
+    def open(self) -> Iterable[object]:
+        """The connections."""
+
     def add(self, client: "Connection") -> bool:
         """Take a new connection; False if there is no room."""
 
@@ -46,19 +52,10 @@ class Clients(Protocol):
         """Forget one that has ended."""
 
 
-@dataclass(slots=True)
-class Totals:
-    """Of all connections: how many were made and are open, their commands, their large input."""
-
-    made: int = 0
-    open: int = 0
-    commands: int = 0
-    input_bytes: int = 0
-
-
 class Connection(asyncio.Protocol):
     """Feeds a `Session`, and sends its replies."""
 
+    client: Client
     _transport: asyncio.Transport
 
     def __init__(self, api: Api, clients: Clients, totals: Totals) -> None:
@@ -82,8 +79,12 @@ class Connection(asyncio.Protocol):
             transport.close()
             return
         self._totals.made += 1
-        client = Client(
-            self._api, origin_of(transport), self._api.answer_memory(), self._totals.made
+        self.client = client = Client(
+            self._api,
+            origin_of(transport),
+            self._api.answer_memory(),
+            self._totals.made,
+            self._totals,
         )
         self._session = Session(client)
         self._task = self._loop.create_task(self._serve(self._session, client))
@@ -120,6 +121,16 @@ class Connection(asyncio.Protocol):
         if self._session is None:
             self._transport.close()
         self._wake()
+
+    def leave(self) -> None:
+        """Answer the commands that have begun, and close."""
+        self.client.is_leaving = True
+        self._wake()
+
+    def push(self, message: Reply) -> None:
+        """Send what no command has asked for; dropped unless all replies are out."""
+        if self._woken is not None and not (self._woken.done() or self._is_blocked):
+            self._send(b"".join(chain.from_iterable(encode(message, self.client.protocol))))
 
     def abort(self) -> None:
         """End at once, whatever is in progress."""

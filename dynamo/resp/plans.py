@@ -50,6 +50,8 @@ def failure(client: Client, error: Failure | DynamoError) -> Failure:
         return error.with_traceback(None)
     if isinstance(error, QuorumError):
         client.api.cluster.explain(error)
+        if client.api.readiness.databases_without_quorum([client.database]):
+            client.is_leaving = True  # see failover.py
     return reply_to(error)
 
 

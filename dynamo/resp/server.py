@@ -1,10 +1,14 @@
 """The Redis port of a node: listens, and gives each client a `Connection`."""
 
+import asyncio
+
 from dynamo.api.api import Api
 from dynamo.core.figures import Count, Gauge
 from dynamo.net.listener import Listener
 from dynamo.net.ports import redis_port
-from dynamo.resp.connection import Clients, Connection, Totals
+from dynamo.resp.commands.command import Totals
+from dynamo.resp.connection import Clients, Connection
+from dynamo.resp.failover import Failover
 
 
 class RespServer:
@@ -22,7 +26,11 @@ class RespServer:
             clients: the connections of all doors; whoever owns them ends them.
             backlog: the most connections that wait to be accepted.
         """
-        self.totals = totals = Totals()
+        self.totals = totals = Totals(started_s=asyncio.get_running_loop().time())
+        self._readiness = api.readiness
+        self._failover = Failover(
+            api, lambda: [one for one in clients.open if isinstance(one, Connection)]
+        )
         self._port = redis_port(api.config)
         self._listener = Listener(lambda: Connection(api, clients, totals), backlog, api.tls)
         api.admin.statistics.add(
@@ -48,7 +56,10 @@ class RespServer:
             await self._listener.open(self._port.address)
         except OSError as error:
             raise self._port.explain(error) from error
+        self._failover.start()
 
     async def stop(self) -> None:
         """Take no more connections."""
+        self._readiness.redis_closed = "the node is stopping"
+        self._failover.stop()
         await self._listener.close()

@@ -18,6 +18,7 @@ from dynamo.core.commands.replies import OK, Failure, Reply, Status, unsupported
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
+from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import Client
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
@@ -154,7 +155,11 @@ class Session:
         client = self._client
         if self.is_stopping:
             raise NotReady("this node is stopping")
+        if client.subscriptions:
+            subscriptions.require_allowed(client, command.name)
         if command.needs is None:
+            if command.name == "reset":
+                self._transaction = None
             return None
         needs = command.needs_for(words)
         if command.name == "exec" and self._transaction:  # a grant may be revoked meanwhile

@@ -5,8 +5,10 @@ from typing import NamedTuple
 
 from dynamo.core.commands.command import SYNTAX, Caller, Plan, Words, integer, on_key
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, Status, quoted
+from dynamo.core.commands.replies import Failure, Reply, Status, quoted, unsupported
+from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
+from dynamo.core.datatypes.versions import pack
 
 
 class ScanOptions(NamedTuple):
@@ -37,6 +39,22 @@ def type_(caller: Caller, words: Words) -> Plan:
         return Status(b"none" if found is None else found.kind.encode())
 
     return on_key(caller, words[1], LOOK, render)
+
+
+def memory_usage(caller: Caller, words: Words) -> Plan:
+    """MEMORY USAGE key [SAMPLES count]: the bytes of its name and content, at one replica."""
+    has_samples = len(words) == 5 and words[3].upper() == b"SAMPLES" and integer(words[4]) >= 0
+    if len(words) > 3 and not has_samples:
+        raise Failure(SYNTAX)
+
+    def render(outcome: Outcome) -> Reply:
+        if (found := outcome.found) is None:
+            return None
+        if found.kind is Kind.OBJECT:
+            return unsupported("the key holds a plain object, whose size HTTP shows")
+        return len(words[2]) + len(pack(found))
+
+    return on_key(caller, words[2], LOOK, render)
 
 
 def cursor_of(word: bytes) -> int:

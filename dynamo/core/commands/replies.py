@@ -45,8 +45,22 @@ class Lazy:
     elements: Iterator["Reply"]
 
 
+@dataclass(frozen=True, slots=True)
+class Push:
+    """An array about a subscription, which RESP3 marks as such."""
+
+    elements: Sequence["Reply"]
+
+
+@dataclass(frozen=True, slots=True)
+class Several:
+    """Any number of replies, one after the other."""
+
+    replies: Sequence["Reply"]
+
+
 Reply: TypeAlias = (
-    "bytes | int | Status | Failure | Prose | Members | Lazy | Sequence[Reply]"
+    "bytes | int | Status | Failure | Prose | Members | Lazy | Push | Several | Sequence[Reply]"
     " | Mapping[bytes, Reply] | None"
 )
 
@@ -106,6 +120,11 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
         case Lazy(count, elements):
             pieces.append(b"*%d\r\n" % count)
             return elements
+        case Push(pushed):
+            pieces.append((b">%d\r\n" if protocol == 3 else b"*%d\r\n") % len(pushed))
+            return pushed
+        case Several(replies):
+            return replies
         case Mapping():
             count = len(reply)
             pieces.append(b"%%%d\r\n" % count if protocol == 3 else b"*%d\r\n" % (2 * count))

@@ -22,7 +22,7 @@ def machine_figures(data_dir: Path) -> Figures:
     Args:
         data_dir: a directory on the disk.
     """
-    resident_bytes = _resident_bytes()
+    own_bytes = resident_bytes()
     load = _load()
     memory_bytes, free_bytes = _pages("SC_PHYS_PAGES"), _pages("SC_AVPHYS_PAGES")
     return {
@@ -32,8 +32,8 @@ def machine_figures(data_dir: Path) -> Figures:
         "memory_code": 0,
         "memory_ets": 0,
         "memory_processes": 0,
-        "memory_system": resident_bytes,
-        "memory_total": resident_bytes,
+        "memory_system": own_bytes,
+        "memory_total": own_bytes,
         "mem_total": memory_bytes,
         "mem_allocated": max(memory_bytes - free_bytes, 0),
         "disk": _disk(data_dir),
@@ -41,7 +41,8 @@ def machine_figures(data_dir: Path) -> Figures:
     }
 
 
-def _resident_bytes() -> int:
+def resident_bytes() -> int:
+    """The memory that this process takes."""
     with suppress(OSError, ValueError, IndexError):
         return int(_STATM.read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return 0

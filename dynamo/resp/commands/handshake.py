@@ -7,11 +7,10 @@ from dynamo.api.databases import DATABASES
 from dynamo.api.logins import Credentials
 from dynamo.core.commands.command import SYNTAX, Plan, Words, integer, ready, wrong_count
 from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import OK, Failure, Prose, Reply, Status, quoted, unsupported
+from dynamo.core.commands.replies import OK, Failure, Reply, Status, quoted, unsupported
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
-from dynamo.resp.commands.command import Client
-from dynamo.version import VERSION
+from dynamo.resp.commands.command import Client, hang_up
 
 REDIS_VERSION: Final = "7.0.15"
 """The version whose replies these are. Clients choose their commands by it."""
@@ -32,6 +31,9 @@ _SETTINGS: Final = {
 
 async def hello(client: Client, words: Words) -> Reply:
     """HELLO [protocol [AUTH user password] [SETNAME name]]. If it fails, nothing changes."""
+    # Lettuce keeps to the first Sentinel whose handshake succeeds.
+    if len(client.api.readiness.databases_without_quorum()) == len(DATABASES):
+        return hang_up(client)
     protocol, name, login = client.protocol, client.name, None
     if len(words) > 1:
         protocol = integer(words[1], "ERR Protocol version is not an integer or out of range")
@@ -100,35 +102,20 @@ async def select(client: Client, words: Words) -> Reply:
     return OK
 
 
-def ping(_: Client, words: Words) -> Plan:
+async def reset(client: Client, _: Words) -> Reply:
+    """RESET: as a new connection. The session has ended its MULTI."""
+    client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
+    client.subscriptions.clear()
+    return Status(b"RESET")
+
+
+def ping(client: Client, words: Words) -> Plan:
     """PING [message], and ECHO message."""
     if len(words) > 2:
         raise wrong_count("ping")
+    if client.only_listens:
+        return ready([b"pong", b"".join(words[1:])])
     return ready(words[1] if len(words) == 2 else Status(b"PONG"))
-
-
-def info(client: Client, words: Words) -> Plan:
-    """INFO [section ...]."""
-    sections: dict[str, dict[str, object]] = {
-        "Server": {
-            "redis_version": REDIS_VERSION,
-            "dynamo_version": VERSION,
-            "redis_mode": "standalone",
-            "arch_bits": 64,
-        },
-        "Memory": {"maxmemory": 0, "maxmemory_policy": "noeviction"},
-        "Persistence": {"loading": int(not client.api.serving)},
-        "Replication": {"role": "master"},
-        "Cluster": {"cluster_enabled": 0},
-    }
-    asked = {word.lower() for word in words[1:]}
-    is_all = not asked or bool(asked & {b"all", b"default", b"everything"})
-    texts = [
-        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        for title, fields in sections.items()
-        if is_all or title.lower().encode() in asked
-    ]
-    return ready(Prose("\r\n".join(texts).encode()))
 
 
 def config_get(client: Client, words: Words) -> Plan:

@@ -5,10 +5,11 @@ from typing import Final
 from msgspec.structs import astuple
 
 from dynamo.core.commands.command import Row, Words, ready, wrong_count
+from dynamo.core.commands.keys import memory_usage
 from dynamo.core.commands.replies import OK, Failure, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands import handshake, keys
+from dynamo.resp.commands import handshake, info, keys, sentinel, subscriptions
 from dynamo.resp.commands.command import Client, Runner
 
 
@@ -37,10 +38,11 @@ COMMANDS: Final = (
     Command("hello", -1, _ANYONE, run=handshake.hello, changes_connection=True),
     Command("auth", -2, _ANYONE, run=handshake.auth, changes_connection=True),
     Command("quit", -1, _ANYONE),
+    Command("reset", 1, _ANYONE, run=handshake.reset, changes_connection=True),
     Command("select", 2, _LOGIN, run=handshake.select, changes_connection=True),
     Command("ping", -1, _LOGIN, handshake.ping),
     Command("echo", 2, _LOGIN, handshake.ping),
-    Command("info", -1, _LOGIN, handshake.info),
+    Command("info", -1, _LOGIN, info.info),
     Command("client|setinfo", 4, _LOGIN, lambda _, __: ready(OK)),
     Command("client|setname", 3, _LOGIN, handshake.set_name),
     Command("client|getname", 2, _LOGIN, lambda client, _: ready(client.name)),
@@ -50,6 +52,19 @@ COMMANDS: Final = (
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
     Command("discard", 1, _LOGIN),
+    # as a Sentinel
+    Command("sentinel|get-master-addr-by-name", 3, _LOGIN, run=sentinel.address),
+    Command("sentinel|master", 3, _LOGIN, run=sentinel.master),
+    Command("sentinel|masters", 2, _LOGIN, run=sentinel.masters),
+    Command("sentinel|sentinels", 3, _LOGIN, run=sentinel.sentinels),
+    Command("sentinel|replicas", 3, _LOGIN, run=sentinel.replicas),
+    Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
+    Command("role", 1, _LOGIN, lambda _, __: ready([b"master", 0, []])),
+    Command("subscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=False)),
+    Command("psubscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=True)),
+    Command("unsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=False)),
+    Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
+    Command("memory|usage", -3, _GET, memory_usage),
     *(Command(*astuple(row)) for row in ON_KEYS),
     # two keys, and whole databases
     Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename),
@@ -75,7 +90,7 @@ _REFUSED: Final = {
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim": (
         "this store has no streams, since its replicas agree on no order; use a message broker"
     ),
-    "subscribe psubscribe ssubscribe unsubscribe punsubscribe publish spublish pubsub": (
+    "ssubscribe sunsubscribe publish spublish pubsub": (
         "this store has no pub/sub and no keyspace notifications; use a message broker"
     ),
     "zadd zrem zrange zrevrange zrangebyscore zremrangebyscore zscore zcard zcount zincrby zrank"
@@ -83,7 +98,7 @@ _REFUSED: Final = {
     "wait waitaof save bgsave bgrewriteaof": (
         "a write is acknowledged only when a quorum of its replicas has stored it"
     ),
-    "sentinel replicaof slaveof failover": "every node serves all keys, and none is a replica",
+    "replicaof slaveof failover": "every node serves all keys, and none is a replica",
 }
 
 _NO_CLUSTER: Final = (b"cluster", b"readonly", b"readwrite")

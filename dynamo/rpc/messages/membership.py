@@ -1,5 +1,9 @@
 """Heartbeats, gossip, the activation of bucket types, and upgrades."""
 
+from typing import Annotated
+
+import msgspec
+
 from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
 
 
@@ -106,3 +110,16 @@ class WallClock(Reply):
 @request(30, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
 class AskTime(Request[WallClock]):
     """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""
+
+
+@reply(123)
+class RedisAddress(Reply):
+    """Where Redis clients reach a node. The port is 0 if it should get none now."""
+
+    host: Annotated[str, msgspec.Meta(pattern=r"\A\S{0,253}\Z")]
+    port: Annotated[int, msgspec.Meta(ge=0, le=65535)]
+
+
+@request(61, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class AskRedisAddress(Request[RedisAddress]):
+    """Asks whether the peer takes Redis clients (`node/membership/redis_addresses.py`)."""

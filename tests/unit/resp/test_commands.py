@@ -57,7 +57,7 @@ async def test_damaged_input_never_fails_inside(caplog):
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-@pytest.mark.parametrize("name", ["EVAL", "WATCH", "LPUSH", "XADD", "SUBSCRIBE", "ZADD", "WAIT"])
+@pytest.mark.parametrize("name", ["EVAL", "WATCH", "LPUSH", "XADD", "PUBLISH", "ZADD", "WAIT"])
 async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
     async with door() as at:
         assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
@@ -71,6 +71,34 @@ async def test_a_refusal_begins_with_err_only_where_redis_refuses_too():
         assert {reply.code for reply in await at.talk.pipeline(*in_redis_too)} == {"ERR"}
         at.node.view.level = 1
         assert (await at.talk.ask("SET", "a", 1)).code == "UNSUPPORTED"
+
+
+async def test_reset_makes_a_connection_as_new():
+    async with door() as at:
+        await at.talk.pipeline(("SELECT", 1), ("SET", "a", 1), ("CLIENT", "SETNAME", "x"))
+        *_, reset = await at.talk.pipeline(("MULTI",), ("SET", "a", 2), ("RESET",))
+        assert reset == "RESET"
+        await at.talk.pipeline(("SUBSCRIBE", "+sdown"), ("RESET",))
+        assert await at.talk.pipeline(("GET", "a"), ("CLIENT", "GETNAME")) == [None, None]
+    async with door(logins="required") as at:
+        login = ("AUTH", "local-admin", "of this start")
+        assert (await at.talk.pipeline(login, ("RESET",), ("PING",)))[-1].code == "NOAUTH"
+
+
+async def test_memory_usage_grows_with_the_value():
+    async with door() as at:
+        await at.talk.ask("MSET", "a", "v", "b", "v" * 1001)
+        small = await at.talk.ask("MEMORY", "USAGE", "a")
+        assert 1000 <= await at.talk.ask("MEMORY", "USAGE", "b", "SAMPLES", 0) - small < 1010
+        assert await at.talk.ask("MEMORY", "USAGE", "missing") is None
+
+
+async def test_info_counts_connections_and_commands():
+    async with door() as at, at.another() as other:
+        await other.pipeline(("PING",), ("GET", "a"), ("PING",))
+        lines = (await at.talk.ask("INFO", "clients", "STATS")).split()
+        assert {b"connected_clients:2", b"total_commands_processed:3"} <= {*lines}
+        assert b"Memory" not in lines
 
 
 async def test_an_exec_with_an_argument_ends_its_multi():

@@ -34,7 +34,7 @@ def code(reply):
 async def test_before_a_login_only_the_login_is_answered():
     async with door(logins="required") as at:
         for command in COMMANDS:
-            if command.name not in ("auth", "quit"):
+            if command.name not in ("auth", "quit", "reset"):
                 assert code(await at.talk.ask(*example(command))) == "NOAUTH", command.name
         assert await at.talk.ask("QUIT") == "OK"
 

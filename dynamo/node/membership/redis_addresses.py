@@ -1,0 +1,78 @@
+"""Asks the peers where they take Redis clients now, so that this node can send clients there.
+
+The answer changes whenever a peer loses or regains its quorums, and counts only while that peer can
+be reached. So it is asked for, and is no fact. Below level 3 no peer is asked.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from dynamo.core.ids import Address, NodeId
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress
+
+INTERVAL_S: Final = 1.0
+"""Also the time limit for an answer."""
+
+PEERS_AT_ONCE: Final = 16
+"""In a larger cluster the peers take turns."""
+
+
+class RedisAddresses(Part):
+    """The nodes that take Redis clients, as far as this node knows.
+
+    Attributes:
+        is_ready: tells whether this node takes them; `api/readiness.py` sets it.
+    """
+
+    def __init__(self, view: ClusterView, send: Send, own: Address | None) -> None:
+        """`own` is where clients reach this node; None if it has no Redis port."""
+        self.is_ready: Callable[[], bool] = lambda: False
+        self._view = view
+        self._send = send
+        self._own = own
+        self._of_peers: dict[NodeId, Address] = {}
+        self._asked_in: dict[NodeId, int] = {}
+        self._rounds = 0
+
+    def handlers(self) -> Handlers:
+        return {AskRedisAddress: answered_by(self._answer)}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"Redis addresses": self._step} if self._own else {}
+
+    def ready(self) -> dict[NodeId, Address]:
+        """This node and the peers that it reaches, if they take Redis clients."""
+        view = self._view
+        found = {node: at for node, at in self._of_peers.items() if node in view.reachable}
+        if self._own and self.is_ready():
+            found[view.me] = self._own
+        return found
+
+    def _answer(self, _: AskRedisAddress) -> RedisAddress:
+        return RedisAddress(*self._own) if self._own and self.is_ready() else RedisAddress("", 0)
+
+    async def _step(self) -> None:
+        if self._view.level >= 3:
+            await self._ask_next()
+        await asyncio.sleep(INTERVAL_S)
+
+    async def _ask_next(self) -> None:
+        peers = sorted(self._view.reachable - {self._view.me})
+        self._of_peers = {node: at for node, at in self._of_peers.items() if node in peers}
+        due = sorted(peers, key=lambda node: self._asked_in.get(node, -math.inf))[:PEERS_AT_ONCE]
+        self._rounds += 1
+        self._asked_in |= dict.fromkeys(due, self._rounds)
+        replies = await call_all(self._send, dict.fromkeys(due, AskRedisAddress()), INTERVAL_S)
+        for node, reply in replies.items():
+            if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
+                continue
+            if reply.port:
+                self._of_peers[node] = Address(reply.host, reply.port)
+            else:
+                self._of_peers.pop(node, None)

@@ -1,0 +1,97 @@
+"""SENTINEL: every node answers as a Redis Sentinel that watches one master, named as the cluster.
+
+Any node serves all keys, so "the master" is only the node that this client should use: of those
+that take clients, the one with the highest hash of its name and the client's address (rendezvous
+hashing). Clients are spread, nodes that see the same give the same answer, and a failure moves only
+the clients of the failed node. If two nodes disagree, no promise of the store is affected.
+"""
+
+import hashlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dynamo.core.commands.command import Words
+from dynamo.core.commands.replies import Failure, Reply, quoted
+from dynamo.core.ids import Address, NodeId
+from dynamo.resp.commands import subscriptions
+from dynamo.resp.commands.command import Client, Runner, hang_up
+
+OTHERS_MAX: Final = 8
+"""The most other Sentinels that are listed. Some clients connect to each."""
+
+
+class _Server(NamedTuple):
+    node: NodeId
+    address: Address
+
+    @property
+    def host_and_port(self) -> list[bytes]:
+        return [self.address.host.encode(), b"%d" % self.address.port]
+
+    def fields(self, name: bytes, flags: bytes) -> dict[bytes, Reply]:
+        host, port = self.host_and_port
+        run_id = hashlib.blake2b(self.node.encode(), digest_size=20).hexdigest().encode()
+        return {b"name": name, b"ip": host, b"port": port, b"runid": run_id, b"flags": flags}
+
+
+def _ranked(client: Client, nodes: Mapping[NodeId, Address]) -> list[_Server]:
+    """The nodes in the order in which this client should use them."""
+    host = client.origin.host.removeprefix("::ffff:")  # as a node that listens on IPv4 sees it
+
+    def score(node: NodeId) -> bytes:
+        return hashlib.blake2b(f"{node} {host}".encode(), digest_size=8).digest()
+
+    return [_Server(node, nodes[node]) for node in sorted(nodes, key=score, reverse=True)]
+
+
+def _answer(render: Callable[[Client, Sequence[_Server]], Reply]) -> Runner:
+    """A subcommand whose argument, if it has one, is the master's name."""
+
+    async def run(client: Client, words: Words) -> Reply:
+        api = client.api
+        if len(words) > 2 and words[2] != api.cluster_name.encode():
+            raise Failure(
+                f"ERR No such master with that name: this cluster is '{api.cluster_name}',"
+                f" not '{quoted(words[2])}'"
+            )
+        if servers := _ranked(client, api.readiness.redis_nodes()):
+            return render(client, servers)
+        if api.serving:
+            api.databases.require_usable()  # then no other Sentinel would know better
+        return hang_up(client)
+
+    return run
+
+
+def _others(client: Client, servers: Sequence[_Server]) -> Sequence[_Server]:
+    return [one for one in servers if one.node != client.api.config.node_id][:OTHERS_MAX]
+
+
+def _master(client: Client, servers: Sequence[_Server]) -> Reply:
+    return servers[0].fields(client.api.cluster_name.encode(), b"master") | {
+        b"role-reported": b"master",
+        b"num-slaves": b"0",
+        b"num-other-sentinels": b"%d" % len(_others(client, servers)),
+        b"quorum": b"1",
+    }
+
+
+def _sentinels(client: Client, servers: Sequence[_Server]) -> Reply:
+    return [one.fields(one.node.encode(), b"sentinel") for one in _others(client, servers)]
+
+
+address: Final = _answer(lambda _, servers: servers[0].host_and_port)
+master: Final = _answer(_master)
+masters: Final = _answer(lambda client, servers: [_master(client, servers)])
+sentinels: Final = _answer(_sentinels)
+replicas: Final = _answer(lambda _, __: [])
+
+
+def switch(
+    client: Client, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
+) -> Reply:
+    """The messages that tell a subscriber its node, which may be the same as before."""
+    old, new = (_ranked(client, nodes)[0].host_and_port for nodes in (before, now))
+    return subscriptions.switch_master(
+        client, b" ".join([client.api.cluster_name.encode(), *old, *new])
+    )

@@ -1,0 +1,75 @@
+"""Moves the clients of a Redis port to other nodes, as the cluster changes.
+
+Clients differ in what makes them move. Jedis, go-redis and node-redis listen for `+switch-master`.
+redis-py, ioredis and Lettuce ask again only after a lost connection, never after an error. So a
+node tells its subscribers of every change, and closes its connections when it is cut off.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from dynamo.api.api import Api
+from dynamo.core.ids import Address, Bucket, NodeId
+from dynamo.resp.commands import sentinel
+from dynamo.resp.connection import Connection
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.5
+
+REPEAT_LOOKS: Final = 6
+"""An announcement is repeated so many looks later. Jedis follows the last word of any Sentinel,
+and a node that is being cut off may name itself just before it notices."""
+
+
+class Failover:
+    """Watches which nodes take clients, and tells or closes the connections of this one."""
+
+    def __init__(self, api: Api, connections: Callable[[], Iterable[Connection]]) -> None:
+        self._readiness = api.readiness
+        self._connections = connections
+        self._timer: asyncio.TimerHandle | None = None
+        self._nodes: dict[NodeId, Address] = {}
+        self._nodes_before: dict[NodeId, Address] = {}
+        self._looks_since_change = 0
+        self._lacking: set[Bucket] = set()  # at the last look
+        self._given_up: set[Bucket] = set()
+
+    def start(self) -> None:
+        """Look now, and from time to time."""
+        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self.start)
+        self._announce()
+        self._send_away()
+
+    def stop(self) -> None:
+        """End what `start` began."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _announce(self) -> None:
+        self._looks_since_change += 1
+        if (nodes := self._readiness.redis_nodes()) != self._nodes:
+            self._nodes_before, self._nodes, self._looks_since_change = self._nodes, nodes, 0
+        if self._looks_since_change not in (0, REPEAT_LOOKS):
+            return
+        for connection in self._connections():
+            if not (client := connection.client).subscriptions:
+                continue
+            if nodes:
+                connection.push(sentinel.switch(client, self._nodes_before or nodes, nodes))
+            else:
+                connection.leave()
+
+    def _send_away(self) -> None:
+        """Close the connections to databases that have lacked their quorums at two looks."""
+        lacking = self._readiness.databases_without_quorum()
+        given_up, self._lacking = lacking & self._lacking, lacking
+        new, self._given_up = given_up - self._given_up, given_up
+        if not new:
+            return
+        log.warning("Redis clients are sent away, since this node reaches too few replicas")
+        for connection in self._connections():
+            if connection.client.database in new:
+                connection.leave()

@@ -1,0 +1,141 @@
+"""A node as a Sentinel. Its peers exist only in what the tests tell it of them."""
+
+from collections import Counter
+
+import pytest
+
+from chaos.host.ports import free_ports
+from dynamo.api.logins import Origin
+from dynamo.core.ids import Address, Bucket
+from dynamo.resp import connection, failover
+from tests.unit.http.nodes import add_members
+from tests.unit.resp.talk import CLOSED, door
+
+ADDRESS = ("SENTINEL", "get-master-addr-by-name", "alone")
+SWITCH = b"+switch-master"
+N2, N3 = {"n2": Address("b.example", 2)}, {"n3": Address("c.example", 3)}
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch):
+    monkeypatch.setattr(failover, "LOOK_S", 0.005)
+
+
+def sentinel(**settings):
+    advertised = {"redis_advertise_host": "a.example", "redis_advertise_port": 1}
+    return door(redis_port=free_ports(1)[0], **advertised, **settings)
+
+
+def fields(reply):
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+async def news(talk):
+    """The next message, but for those of the node's own start."""
+    while (message := await talk.read())[-1].endswith(b"a.example 1"):
+        pass
+    return message
+
+
+def cut_off(at):
+    add_members(at.node, n2=(1, 2, 3), n3=(4, 5, 6))
+
+
+async def test_a_node_names_the_address_that_it_advertises_under_the_name_of_its_cluster():
+    async with sentinel() as at:
+        assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
+        (master,) = await at.talk.ask("SENTINEL", "MASTERS")
+        wanted = {b"name": b"alone", b"ip": b"a.example", b"port": b"1", b"flags": b"master"}
+        assert fields(master).items() >= wanted.items()
+        assert await at.talk.ask("SENTINEL", "SENTINELS", "alone") == []
+        assert "'alone'" in await at.talk.ask("SENTINEL", "MASTER", "mymaster")
+
+
+async def test_clients_are_spread_and_a_failure_moves_only_those_of_its_node(monkeypatch):
+    async with sentinel() as at:
+        everyone = at.api.readiness.redis_nodes() | N2 | N3
+
+        async def ports(nodes):
+            at.api.readiness.redis_nodes, found = lambda: nodes, []
+            for number in range(30):
+                origin = Origin(f"10.1.0.{number}", is_local=False, is_encrypted=False)
+                monkeypatch.setattr(connection, "origin_of", lambda _, origin=origin: origin)
+                async with at.another() as talk:
+                    found.append((await talk.ask(*ADDRESS))[1])
+            return found
+
+        before = await ports(everyone)
+        assert min(Counter(before)[port] for port in (b"1", b"2", b"3")) >= 5
+        others = await at.talk.ask("SENTINEL", "SENTINELS", "alone")
+        assert {fields(one)[b"name"] for one in others} == {b"n2", b"n3"}
+        del everyone["n2"]
+        moved = {old for old, new in zip(before, await ports(everyone), strict=True) if old != new}
+        assert moved == {b"2"}
+
+
+async def test_a_switch_is_published_and_repeated_until_no_node_is_left():
+    async with sentinel() as at, at.another() as by_pattern:
+        assert await at.talk.ask("SUBSCRIBE", "+switch-master") == [b"subscribe", SWITCH, 1]
+        assert await by_pattern.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1]
+        at.api.readiness.redis_nodes = lambda: N2
+        moved = b"alone a.example 1 b.example 2"
+        assert [await news(at.talk), await news(at.talk)] == [[b"message", SWITCH, moved]] * 2
+        assert await news(by_pattern) == [b"pmessage", b"*", SWITCH, moved]
+        at.api.readiness.redis_nodes = dict
+        assert await at.talk.read() == CLOSED
+
+
+async def test_only_the_channels_of_a_sentinel_can_be_subscribed():
+    async with door() as at:
+        assert (await at.talk.ask("SUBSCRIBE", "+sdown", "chat")).code == "UNSUPPORTED"
+        assert (await at.talk.ask("PSUBSCRIBE", "__keyevent@0__:*")).code == "UNSUPPORTED"
+        assert await at.talk.ask("SUBSCRIBE", "+sdown", "-sdown") == [b"subscribe", b"+sdown", 1]
+        assert await at.talk.read() == [b"subscribe", b"-sdown", 2]
+        assert await at.talk.ask("PING") == [b"pong", b""]
+        assert "Can't execute 'get'" in await at.talk.ask("GET", "k")
+        assert await at.talk.ask("PUNSUBSCRIBE") == [b"punsubscribe", None, 2]
+        assert await at.talk.ask("UNSUBSCRIBE") == [b"unsubscribe", b"+sdown", 1]
+        assert await at.talk.read() == [b"unsubscribe", b"-sdown", 0]
+        assert await at.talk.ask("GET", "k") is None
+
+
+@pytest.mark.parametrize(
+    ("command", "codes"),
+    [
+        (ADDRESS, []),
+        (("HELLO", 3), []),
+        (("GET", "k"), ["TRYAGAIN"]),
+        (("INCR", "k"), ["TRYAGAIN"]),
+    ],
+)
+async def test_a_node_that_is_cut_off_closes_old_connections_and_new_ones(command, codes):
+    async with sentinel(n_val=3) as at:
+        cut_off(at)
+        assert await at.talk.read() == CLOSED
+        async with at.another() as talk:
+            assert b"role:master" in await talk.ask("INFO")
+            talk.send(command)
+            assert [(await talk.read()).code for _ in codes] == codes
+            assert await talk.read() == CLOSED
+
+
+async def test_the_clients_of_a_loosened_database_stay_at_a_node_that_is_cut_off():
+    async with sentinel(n_val=3) as at, at.another() as strict:
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        assert not await at.api.buckets.change(Bucket(b"redis", b"1"), loose)
+        assert await at.talk.ask("SELECT", 1) == "OK"
+        cut_off(at)
+        assert await strict.read() == CLOSED
+        assert await at.talk.ask("SET", "k", 1) == "OK"
+        assert b"redis" in await at.talk.ask("HELLO", 2)
+
+
+async def test_a_node_that_starts_leaves_the_answer_to_the_next_sentinel():
+    async with sentinel(joins=False) as at:
+        assert await at.talk.ask(*ADDRESS) == CLOSED
+
+
+async def test_at_level_1_a_sentinel_names_the_remedy():
+    async with sentinel() as at:
+        at.node.view.level = 1
+        assert "dynamo cluster upgrade" in await at.talk.ask(*ADDRESS)
