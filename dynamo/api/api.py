@@ -23,6 +23,7 @@ from dynamo.api.large_reads import LargeReads
 from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
 from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
 from dynamo.api.users import Users
 from dynamo.node.node import Node
@@ -42,6 +43,7 @@ class Api:
         bulk: reads and writes of many objects of one bucket.
         databases: the numbered databases of Redis clients.
         buckets: properties, types and lists.
+        queries: finds keys by their names and terms.
         cluster: changes of the members and of the level.
         admin: reports for operators.
         readiness: whether load balancers should send clients here.
@@ -79,6 +81,7 @@ class Api:
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
+        self.queries = Queries(node, self.buckets)
         large_reads = LargeReads()
         self.objects = Objects(node, self.buckets, large_reads)
         self.datatypes = Datatypes(node, self.buckets, self.objects)

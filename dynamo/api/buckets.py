@@ -48,9 +48,13 @@ class Buckets:
         await self._changes.reset(bucket)
 
     def keys(
-        self, bucket: Bucket, timeout_s: float, asked: RequestOptions = NO_OPTIONS
+        self,
+        bucket: Bucket,
+        timeout_s: float,
+        asked: RequestOptions = NO_OPTIONS,
+        prefix: bytes | None = None,
     ) -> AsyncIterator[list[bytes]]:
-        """The keys of a bucket, in pages.
+        """The keys of a bucket in pages: all, or those that begin with a prefix.
 
         Raises:
             BadRequest: the bucket's name is too long; at once, not with the first page.
@@ -58,7 +62,9 @@ class Buckets:
         properties = self.properties(*bucket)
         encode_bucket(bucket)
         quorum = properties.read_quorum(asked)
-        return self._listing.keys(bucket, quorum, properties.conflicts, timeout_s=timeout_s)
+        return self._listing.keys(
+            bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix
+        )
 
     def names(self, bucket_type: bytes, timeout_s: float) -> AsyncIterator[list[bytes]]:
         """The buckets of a type that have keys, in pages."""

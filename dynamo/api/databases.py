@@ -80,24 +80,26 @@ class Databases:
         count: int | None,
         select: Callable[[list[bytes]], Awaitable[list[bytes]]],
         memory: AnswerMemory,
+        prefix: bytes = b"",
     ) -> tuple[int, list[bytes]]:
         """The next cursor, and the selected names of whole partitions from `cursor` on.
 
         A cursor is the number of a partition, so any node can go on with it; after the last comes
-        0. The scan ends when it has looked at `count` keys; None for all.
+        0. The scan ends when it has looked at `count` keys; None for all. It looks only at those
+        that begin with `prefix`, and so covers more partitions.
         """
         partitions, deadline_s = self._node.view.ring.partitions, self._clock_s() + self._timeout_s
         found: list[bytes] = []
         looked_at, step = 0, partitions if count is None else 1
         while cursor < partitions and (count is None or looked_at < count):
             some = range(cursor, min(cursor + step, partitions))
-            async with aclosing(self._pages(database, deadline_s, some)) as pages:
+            async with aclosing(self._pages(database, deadline_s, some, prefix)) as pages:
                 async for page in pages:
                     looked_at += len(page)
                     names = await select(page)
                     memory.add(sum(map(len, names)) + _NAME_BYTES * len(names))
                     found += names
-            cursor, step = some.stop, 2 * step
+            cursor, step = some.stop, (8 if prefix else 2) * step
         return (cursor if cursor < partitions else 0), found
 
     async def of_kind(self, database: Bucket, names: Sequence[bytes], kind: str) -> list[bytes]:
@@ -135,7 +137,11 @@ class Databases:
             raise OutcomeUnknown(f"{deleted} keys are deleted, others remain: {error}") from error
 
     def _pages(
-        self, database: Bucket, deadline_s: float, partitions: range | None = None
+        self,
+        database: Bucket,
+        deadline_s: float,
+        partitions: range | None = None,
+        prefix: bytes = b"",
     ) -> AsyncGenerator[list[bytes], None]:
         properties = self._node.properties.of(database)
         assert properties is not None, "require_usable has checked it"
@@ -145,6 +151,7 @@ class Databases:
             properties.conflicts,
             timeout_s=deadline_s - self._clock_s(),
             partitions=partitions,
+            prefix=prefix or None,
         )
 
     async def _all(

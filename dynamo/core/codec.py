@@ -100,6 +100,20 @@ _decode_plain_short: Callable[[bytes], _ShortHead] = msgspec.msgpack.Decoder(
 _decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
     tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool]
 ).decode
+
+
+class _Indexed(msgspec.Struct, array_like=True, gc=False):
+    """The beginning of a head, of which only the index entries are decoded."""
+
+    content_type: msgspec.Raw
+    encoding: msgspec.Raw
+    meta: msgspec.Raw
+    links: msgspec.Raw
+    indexes: Annotated[list[tuple[str, str]], msgspec.Meta(max_length=VALUE_ENTRIES_MAX)]
+
+
+_decode_indexed = msgspec.msgpack.Decoder(_Indexed).decode
+_UNDERSCORE = ord("_")
 _TRUE = 0xC3  # True in msgpack
 _length_at = _U32.unpack_from
 _entry_at = _CLOCK_ENTRY.unpack_from
@@ -276,6 +290,37 @@ def written_death_ms(encoded: bytes) -> int | None:
     if at != end:
         return None
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
+
+
+def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:
+    """Field and term of the index entries of all values in encoded siblings, as they are stored.
+
+    Every stored state comes by here, so only a head with the underscore of a field is decoded.
+    Never raises: a malformed value has no entries.
+    """
+    found: list[tuple[bytes, bytes]] = []
+    try:
+        at: int = _U32_BYTES + _length_at(encoded)[0] if encoded else 0
+        while at < len(encoded):
+            size, head = _lengths_at(encoded, at)
+            if encoded.find(_UNDERSCORE, at + 8, at + 8 + head) > 0:
+                found += _entries_in_head(encoded[at + 8 : at + 8 + head])
+            at += _U32_BYTES + size
+    except struct.error:
+        pass
+    return found
+
+
+def _entries_in_head(head: bytes) -> list[tuple[bytes, bytes]]:
+    try:
+        return [(field.encode(), term.encode()) for field, term in _decode_indexed(head).indexes]
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        pass
+    try:
+        entries = _decode_any_head(head)[4]
+    except CodecError:
+        return []
+    return [(f.encode("utf-8", _TEXT_ERRORS), t.encode("utf-8", _TEXT_ERRORS)) for f, t in entries]
 
 
 # -- contexts ------------------------------------------------------------------------------------

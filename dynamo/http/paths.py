@@ -35,12 +35,17 @@ class Target(msgspec.Struct, frozen=True):
     bucket_type: bytes = DEFAULT_BUCKET_TYPE
     bucket: bytes = b""
     key: bytes = b""
+    field: bytes = b""
+    last: bytes = b""
 
 
 _FIELDS: Final = {
     "{bucket_type}": "bucket_type",
     "{bucket}": "bucket",
     "{key}": "key",
+    "{field}": "field",
+    "{term}": "key",
+    "{last_term}": "last",
     "{node}": "key",
     "{user}": "key",
     "{folder}": "bucket",

@@ -24,7 +24,9 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
 from dynamo.node.coverage.dumping import Dumping
 from dynamo.node.coverage.gathering import Gathering
+from dynamo.node.coverage.indexing import Indexing
 from dynamo.node.coverage.listing import Listing
+from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.node.coverage.restoring import Restoring
 from dynamo.node.elasticity import Elasticity
 from dynamo.node.maintenance import Maintenance
@@ -239,6 +241,7 @@ class Assembly(ABC):
             self.forwarded,
             self.request_log,
             self.listing,
+            *self._make_indexes(level_lock),
             self.bucket_types,
             self.redis_addresses,
             *self.maintenance.parts,
@@ -466,9 +469,16 @@ class Assembly(ABC):
             self._send,
             self.coordinator.get,
             self._loop.time,
-            self.cluster_ms,
+            self.time.sure_ms,
             replica_timeout_s=self.config.replica_timeout_s,
         )
+
+    def _make_indexes(self, level_lock: LevelLock) -> tuple[Part, Part]:
+        view, objects, terms = self.view, self.stores.objects, self.stores.terms
+        indexing = Indexing(view, level_lock, objects, terms, self.maintenance.pacer)
+        self.maintenance.scrubbing.on_object.append(indexing.check)
+        refill, now_ms = self.stores.refill, self.time.sure_ms
+        return indexing, QueryAnswers(view, self._engine, objects, terms, refill, now_ms)
 
     def _make_dumps(self) -> tuple[Dumping, Restoring]:
         view, config = self.view, self.config

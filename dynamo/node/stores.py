@@ -20,6 +20,7 @@ from dynamo.node.tombstones.watch import Watch
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.terms import TermIndex
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import Trees
 
@@ -33,6 +34,7 @@ class Stores(Part):
         objects: its copies of keys.
         hints: the hints that it keeps for others.
         trees: the hash trees over its copies.
+        terms: the secondary indexes of its copies.
         deleted: the list of its copies that are tombstones.
         watch: records when values were removed.
         refill: whether the data is complete again after the disk was lost.
@@ -71,7 +73,9 @@ class Stores(Part):
         )
         self.deleted = TombstoneStore(engine, partition_of, wall_ms, on_gone=self.watch.removed)
         self.trees = Trees(engine, view.ring.partitions, partition_of, self._n_of)
-        self.objects = ObjectStore(engine, partition_of, rng, [self.deleted, self.trees])
+        self.terms = TermIndex(engine)
+        companions = self.deleted, self.trees, self.terms
+        self.objects = ObjectStore(engine, partition_of, rng, companions)
         self.hints = HintStore(
             engine,
             partition_of,

@@ -25,6 +25,7 @@ class Table(enum.StrEnum):
     TREES = "trees"
     TOMBSTONES = "tombstones"
     EXPIRIES = "expiries"  # empty at level 1, whose programs refuse a log that names it
+    TERMS = "terms"  # likewise empty below level 3
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.

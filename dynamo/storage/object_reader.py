@@ -73,6 +73,10 @@ class ObjectReader:
         """The partition of an encoded key."""
         return self._partition_of(key)
 
+    def place(self, key: bytes) -> bytes:
+        """The place of the record of an encoded key."""
+        return self._place(key)
+
     def _place(self, key: bytes) -> bytes:
         prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)
         return prefix + key if len(key) < CUT_BYTES else place_of(prefix, key)
@@ -127,6 +131,11 @@ class ObjectReader:
         """Whether the record of a key was found lost, and not replaced since."""
         return bool(self._lost) and self._is_lost(self._place(key))
 
+    @property
+    def has_lost(self) -> bool:
+        """Whether any record was found lost, and not replaced since."""
+        return bool(self._lost)
+
     def _is_lost(self, place: bytes) -> bool:
         at = bisect_left(self._lost, place)
         return at < len(self._lost) and self._lost[at] == place
@@ -178,6 +187,21 @@ class ObjectReader:
         if found is None and (record := self._engine.get(_TABLE, place)) is not None:
             found = self._unseal(place, record)
         return found and found[0]
+
+    def key_of(self, place: bytes) -> bytes | None:
+        """The key of the record at a place; None if that is cut, and has no record.
+
+        Raises:
+            Corrupted: the record is lost, and its key with it.
+            StorageError: the disk cannot be read.
+        """
+        if len(place) < KEY_BYTES_MAX:
+            return place[PARTITION_BYTES:]
+        if (record := self._engine.get(_TABLE, place)) is None:
+            return None
+        if (found := self._unseal(place, record)) is None:
+            raise Corrupted(f"a record of {place[:64]!r}... is lost, and its key with it")
+        return found[0]
 
     def listed(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
         """As `keys`, but with the lost keys, whose state is b"".

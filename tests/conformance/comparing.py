@@ -147,6 +147,8 @@ def _same_body(expected: Told, told: Told, pairs: Pairs) -> bool:
         if recorded and here:  # only here a removal changes it
             return _same_json(expected.body.replace(recorded.encode(), here.encode()), told.body)
         return _same_json(expected.body, told.body)
+    if kinds == ["multipart/mixed"] * 2 and not any(part.vtag for part in _parts(expected)):
+        return _results(expected) == _results(told)
     if kinds == ["multipart/mixed"] * 2:
         return sorted(part[1:] for part in _parts(expected)) == sorted(
             part[1:] for part in _parts(told)
@@ -157,6 +159,12 @@ def _same_body(expected: Told, told: Told, pairs: Pairs) -> bool:
         form = rf"Siblings:\n(\w+\n){{{recorded.count(chr(10)) - 1}}}"
         return re.fullmatch(form, here) is not None
     return pairs.translated(recorded) == here
+
+
+def _results(told: Told) -> list[str]:
+    """What the parts of a streamed query have found, wherever they are cut."""
+    pages = [json.loads(part.body).items() for part in _parts(told)]
+    return sorted(f"{name} {one}" for page in pages for name, found in page for one in found)
 
 
 def _context_in(told: Told) -> str:
@@ -210,7 +218,14 @@ def _value(documents: list[object]) -> object:
         if pages and len(pages) == len(documents):
             ended = len(pages) > 1 and not pages[-1]
             return name, sorted(entry for page in pages for entry in page), ended
-    return [_properties(document) for document in documents]
+    return [_continued(_properties(document)) for document in documents]
+
+
+def _continued(document: object) -> object:
+    """JSON, without the text of a continuation, which the server chooses."""
+    if isinstance(document, dict) and document.get("continuation"):
+        return {**document, "continuation": "some"}
+    return document
 
 
 def _properties(document: object) -> object:

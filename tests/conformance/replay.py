@@ -17,6 +17,9 @@ from tests.unit.http.talk import Talk, Told
 
 ANSWER_S_MAX = 30.0
 
+OUTRUN = frozenset({"293-idx-timeout-1"})
+"""Riak ran out of its millisecond. So does a busy machine here, and an idle one has the answer."""
+
 HURRIED = frozenset({"242-q-timeout-1"})
 HURRIED_TRIALS_MAX = 200
 
@@ -49,6 +52,8 @@ class Replay:
                 if told.status == exchange.expected.status:
                     break
                 told = await self._ask(exchange)
+            if exchange.name in OUTRUN and told.status == 200:
+                continue
             parts = differences(exchange, told, self._pairs)
             learn(exchange, told, self._pairs)
             if parts:

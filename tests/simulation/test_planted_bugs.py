@@ -14,6 +14,7 @@ from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
+from tests.planted import query_bugs
 from tests.planted.bugs import Bug
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
@@ -214,6 +215,22 @@ def test_overwrites_that_pile_up_in_an_outage_are_found_beside_each_other() -> N
         return with_bucket(replace(plan, mix=replace(plan.mix, blind=0.5)), "newest")
 
     check_found(planted.overwrites_pile_up_in_an_outage, "piles", overwritten)
+
+
+def with_seekers(plan: Plan) -> Plan:
+    """The same with clients that query, and replicas that lag."""
+    plan = with_bucket(with_troubles(with_quorums(plan, 2, sloppy=False), "isolate"), "siblings")
+    plan = with_settings(plan, read_repair=False, anti_entropy_interval_s=10.0)
+    keys = [f"siblings/i:{number}" for number in range(8)]
+    return replace(plan, sought_keys=keys, mix=replace(plan.mix, clients=0))
+
+
+def test_a_union_of_the_replicas_answers_is_found_as_an_outdated_result() -> None:
+    check_found(query_bugs.unites_the_answers, "outdated", with_seekers)
+
+
+def test_a_query_of_one_replica_is_found_as_a_key_that_is_missing() -> None:
+    check_found(query_bugs.asks_one_replica, "unfound", with_seekers)
 
 
 def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None:

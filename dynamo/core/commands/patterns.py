@@ -8,6 +8,7 @@ search is linear for plain text; with `?` or `[`, it takes the name's length tim
 import re
 from collections.abc import Collection
 from functools import cached_property
+from itertools import takewhile
 from typing import Final
 
 from dynamo.core.commands.replies import unsupported
@@ -30,8 +31,9 @@ class _Part:
 
     def __init__(self, tokens: list[re.Match[bytes]]) -> None:
         self.length = len(tokens)
-        is_plain = all(token[3] is not None and token[0] != b"?" for token in tokens)
-        self.comparisons = 1 if is_plain else self.length  # for each byte that is searched
+        plain = takewhile(lambda token: token[3] is not None and token[0] != b"?", tokens)
+        self.prefix = b"".join(token[3] for token in plain)
+        self.comparisons = 1 if len(self.prefix) == self.length else self.length  # for each byte
         self._tokens = tokens
 
     @cached_property
@@ -49,6 +51,11 @@ class Pattern:
             raise unsupported(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
         self._text = text
         self._pace = pace
+
+    @property
+    def prefix(self) -> bytes:
+        """What all names that match begin with."""
+        return self._parts[0].prefix
 
     def select(self, names: Collection[bytes]) -> list[bytes]:
         """The names that match.

@@ -16,6 +16,7 @@ class Permission(enum.StrEnum):
     PUT = "riak_kv.put"
     DELETE = "riak_kv.delete"
     LIST_KEYS = "riak_kv.list_keys"
+    INDEX = "riak_kv.index"
     GET_PREFLIST = "riak_kv.get_preflist"
     GET_BUCKET = "riak_core.get_bucket"
     SET_BUCKET = "riak_core.set_bucket"

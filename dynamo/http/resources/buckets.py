@@ -5,13 +5,13 @@ status is always 200; if it fails, the last object has the error.
 """
 
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from typing import cast
 
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import form_for
 from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
@@ -42,13 +42,44 @@ _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
 
+class WholeLists:
+    """Collects the lists that are sent whole, within the limits for their memory."""
+
+    def __init__(self) -> None:
+        self._bytes = 0
+
+    async def joined(self, pages: AsyncIterator[Sequence[object]]) -> bytes:
+        """The entries of all pages in JSON, without brackets.
+
+        Raises:
+            BadRequest: the list is too long.
+            Overloaded: all lists together are.
+        """
+        # Each page is encoded as it arrives; all at once would block the event loop.
+        parts: list[bytes] = []
+        size = 0
+        try:
+            async for page in pages:
+                parts.append(part := json_bytes(page)[1:-1])
+                size += len(part) + 1
+                self._bytes += len(part) + 1
+                if size > LIST_BYTES_MAX:
+                    raise BadRequest(f"longer than {LIST_BYTES_MAX} bytes: stream it")
+                if self._bytes > ALL_LISTS_BYTES_MAX:
+                    reason = f"lists under way take more than {ALL_LISTS_BYTES_MAX} bytes"
+                    raise Overloaded(f"{reason}: stream it")
+        finally:
+            self._bytes -= size
+        return b",".join(parts)
+
+
 class Buckets:
     """Handlers for the paths of buckets and bucket types."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
         self._bodies = bodies
-        self._lists_bytes = 0
+        self.whole_lists = WholeLists()
 
     # -- properties ------------------------------------------------------------------------------
 
@@ -115,7 +146,8 @@ class Buckets:
             lists_nothing = target.style is Style.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
-        pages = self._buckets.keys(bucket, timeout_s, asked)
+        prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
+        pages = self._buckets.keys(bucket, timeout_s, asked, prefix)
         if wanted == "true":
             return await self._whole("keys", pages, first)
         return Stream(JSON + VARY, _streamed("keys", pages, first, old=target.style is Style.OLD))
@@ -139,26 +171,12 @@ class Buckets:
     async def _whole(
         self, name: str, pages: AsyncIterator[list[bytes]], first: Mapping[str, object]
     ) -> Reply:
-        # Each page is encoded as it arrives; all at once would block the event loop.
-        parts: list[bytes] = []
-        size = 0
         try:
-            async for page in pages:
-                part = json_bytes([as_text(entry) for entry in page])[1:-1]
-                parts.append(part)
-                size += len(part) + 1
-                self._lists_bytes += len(part) + 1
-                if size > LIST_BYTES_MAX:
-                    return json_reply({"error": f"longer than {LIST_BYTES_MAX} bytes: stream it"})
-                if self._lists_bytes > ALL_LISTS_BYTES_MAX:
-                    reason = f"lists under way take more than {ALL_LISTS_BYTES_MAX} bytes"
-                    return json_reply({"error": f"{reason}: stream it"})
+            listed = await self.whole_lists.joined([*map(as_text, page)] async for page in pages)
         except DynamoError as error:
-            return json_reply(_failure(error))
-        finally:
-            self._lists_bytes -= size
+            return json_reply(failure(error))
         head = json_bytes({**first, name: []}).removesuffix(b"]}")
-        return Reply(200, JSON + VARY, b"%b%b]}" % (head, b",".join(parts)))
+        return Reply(200, JSON + VARY, b"%b%b]}" % (head, listed))
 
 
 def as_text(name: bytes) -> str:
@@ -208,12 +226,12 @@ async def _streamed(
         async for page in pages:
             yield json_bytes({name: [as_text(entry) for entry in page]})
     except DynamoError as error:
-        yield json_bytes(_failure(error))
+        yield json_bytes(failure(error))
         return
     yield json_bytes({name: []})
 
 
-def _failure(error: DynamoError) -> Mapping[str, str]:
+def failure(error: DynamoError) -> Mapping[str, str]:
     """The error of a list, in Riak's words where it has some, and the reason if it is known."""
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}

@@ -19,6 +19,7 @@ from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, Datatypes
 from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
+from dynamo.http.resources.queries import Queries
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.resources.transfers import TransferRequests
 from dynamo.http.resources.users import UserRequests
@@ -56,6 +57,7 @@ class Resources:
             api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
         )
         self.buckets = Buckets(api, small_bodies)
+        self.queries = Queries(api, self.buckets.whole_lists)
         self.types = BucketTypes(api, small_bodies)
         self.cluster = ClusterChanges(api, small_bodies)
         statistics = api.admin.statistics

@@ -11,6 +11,7 @@ from dynamo.http.openapi.answers import (
     WITH_FORMS,
     Answers,
     answer,
+    bodies,
     done,
     in_json,
     json_of,
@@ -48,7 +49,7 @@ def routes() -> Iterator[Route]:
         "readOldBucket",
         "Read the properties of a bucket, and list its keys if that is asked for.",
         _listed("KeyList"),
-        ("keys", "props", "timeout"),
+        ("keys", "prefix", "props", "timeout"),
         needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )
@@ -80,10 +81,14 @@ def _of_bucket(style: str, bucket: str) -> Iterator[Route]:
         f"list{style}Keys",
         "List the keys of a bucket; without `keys` the answer is an empty object.",
         _listed("KeyList"),
-        ("keys", "sloppy_quorum", "timeout"),
+        ("keys", "prefix", "sloppy_quorum", "timeout"),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
+    index = f"{bucket}/index/{{field}}/{{term}}"
+    yield _query(index, f"query{style}Term", "Find the keys that have a term in an index.")
+    said = "Find the keys by a range of terms; both ends belong to it."
+    yield _query(f"{index}/{{last_term}}", f"query{style}Range", said)
     yield _read(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
     yield _change(f"{bucket}/props", f"change{style}BucketProperties")
     yield Route(
@@ -136,6 +141,31 @@ def _of_types(types: str) -> Iterator[Route]:
         "Activate a bucket type; refused until every node knows it.",
         {**WHEN_WRITING, "200": in_json("It is active.", "TypeActivated"), **unknown},
         needs=(Permission.SET_BUCKET_TYPE,),
+    )
+
+
+def _query(path: str, name: str, description: str) -> Route:
+    forms = {**json_of("QueryResults"), **bodies(multipart_mixed="Text")}
+    return Route(
+        "GET",
+        path,
+        lambda on: on.queries.query,
+        name,
+        description,
+        {
+            **WITH_FORMS,
+            "200": answer(
+                "The results; a stream has such an object in each part.", forms, ("Vary",)
+            ),
+            "404": shared("NoPath"),
+            "409": shared("LevelTooLow"),
+        },
+        (
+            *("max_results", "continuation", "return_terms", "term_regex"),
+            *("pagination_sort", "stream", "timeout"),
+        ),
+        needs=(Permission.INDEX,),
+        tag=BUCKETS,
     )
 
 

@@ -7,25 +7,31 @@ find out. Keys that the replicas agree upon cost no read.
 
 The first pages of the next few partitions are requested ahead. Everything else is requested only
 when the client has taken what came before.
+
+A range of keys or of terms is found by asking each node once (`queries.py`).
 """
 
 import logging
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
 from typing import Protocol
 
-from dynamo.core.conflicts import visible_values
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.figures import Figure, Gauge
-from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, type_prefix
+from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, prefixes_of, type_prefix
+from dynamo.core.queries.query import Query, of_prefix
+from dynamo.core.queries.rows import KEYS, shown_rows
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
-from dynamo.errors import DeadlineExceeded, Overloaded, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
+from dynamo.node.coverage.queries import Search
 from dynamo.node.coverage.scans import Coverage, Scan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
+from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
 
@@ -80,10 +86,13 @@ class Listing(Part):
         *,
         timeout_s: float,
         partitions: range | None = None,
+        prefix: bytes | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """The names of all live keys of a bucket, some at a time, each once, in no order.
 
-        With `partitions`, only of the keys in these.
+        With `partitions`, only of the keys in these. With `prefix`, only those that begin with it.
+        These are sought, and come in order. Where that is not possible (below level 3, with too few
+        primaries, among very long keys), the rest are picked from all keys.
 
         Raises:
             BadRequest: this cannot be a bucket.
@@ -91,24 +100,72 @@ class Listing(Part):
             DeadlineExceeded: not in time.
             Overloaded: too many listings are under way.
         """
-        prefix = encode_bucket(bucket)
-        coverage = self._coverage(prefix, quorum, conflicts, timeout_s)
+        query = of_prefix(bucket, prefix or b"")
+        coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
+        with self._one_at_work():
+            if prefix is not None and self._view.level >= FindRows.level:
+                with suppress(QuorumError, BadRequest):
+                    async with aclosing(
+                        self._search(query, replace(coverage), partitions)
+                    ) as pages:
+                        async for page in pages:
+                            query = query._replace(start=page[-1] + b"\0")
+                            yield page
+                    return
+            async with aclosing(self._scanned(coverage, partitions)) as pages:
+                async for page in pages:
+                    if names := [*filter(query.has, page)] if prefix is not None else page:
+                        yield names
+
+    async def rows(
+        self,
+        query: Query,
+        quorum: ReadQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        wanted: int | None = None,
+    ) -> AsyncGenerator[list[bytes], None]:
+        """The first `wanted` rows of a query or all, in order, some at a time. Needs level 3.
+
+        Raises:
+            BadRequest: too many rows agree in their beginning to be put in order.
+            QuorumError: too few primaries of some partition answer.
+            DeadlineExceeded: not in time.
+            Overloaded: too many listings are under way.
+        """
+        coverage = self._coverage(query.bucket, replace(quorum, sloppy=False), conflicts, timeout_s)
+        with self._one_at_work(logs=False):
+            async with aclosing(self._search(query, coverage, None, wanted)) as pages:
+                async for page in pages:
+                    yield page
+
+    def _search(
+        self, query: Query, coverage: Coverage, partitions: range | None, wanted: int | None = None
+    ) -> AsyncGenerator[list[bytes], None]:
+        asked = range(self._view.ring.partitions) if partitions is None else partitions
+        read = partial(self._read_rows, coverage, query.field, query.bucket)
+        return Search(query, coverage, asked, read).pages(wanted)
+
+    async def _scanned(
+        self, coverage: Coverage, partitions: range | None
+    ) -> AsyncGenerator[list[bytes], None]:
+        prefix = coverage.prefix
         batch: list[bytes] = []
         enough = 1  # the first names go out at once
-        with self._one_at_work():
-            for scan in self._scans(coverage, partitions):
-                while not scan.ended:
-                    if len(batch) >= enough:
-                        yield batch
-                        batch = []
-                        enough = BATCH_KEYS
-                    found = await scan.advance()
-                    batch += [key[len(prefix) :] for key in found.live]
-                    for key in found.contested:
-                        if await self._is_live(key, coverage):
-                            batch.append(key[len(prefix) :])
-            if batch:
-                yield batch
+        for scan in self._scans(coverage, partitions):
+            while not scan.ended:
+                if len(batch) >= enough:
+                    yield batch
+                    batch = []
+                    enough = BATCH_KEYS
+                found = await scan.advance()
+                batch += [key[len(prefix) :] for key in found.live]
+                for key in found.contested:
+                    if await self._is_live(key, coverage):
+                        batch.append(key[len(prefix) :])
+        if batch:
+            yield batch
 
     async def buckets(
         self, bucket_type: bytes, quorum: ReadQuorum, conflicts: Conflicts, *, timeout_s: float
@@ -149,15 +206,15 @@ class Listing(Part):
         return self._at_work
 
     @contextmanager
-    def _one_at_work(self) -> Iterator[None]:
-        """Count a listing while it is under way."""
+    def _one_at_work(self, *, logs: bool = True) -> Iterator[None]:
+        """Count a listing while it is under way, and log why it failed unless its client sees."""
         if self._at_work >= LISTINGS_MAX:
             raise Overloaded(f"{self._at_work} listings are under way, which is the most")
         self._at_work += 1
         try:
             yield
         except QuorumError as error:
-            if error.reason:
+            if logs and error.reason:
                 log.error("a list could not be made", extra={"reason": error.reason})
             raise
         finally:
@@ -209,7 +266,14 @@ class Listing(Part):
 
     async def _is_live(self, key: bytes, coverage: Coverage) -> bool:
         """Whether a client that reads the key would be shown a value."""
-        timeout_s = coverage.remaining_s
+        bucket = prefixes_of(key)[0]
+        return bool(await self._read_rows(coverage, KEYS, bucket, key[len(bucket) :]))
+
+    async def _read_rows(
+        self, coverage: Coverage, field: bytes, bucket: bytes, name: bytes
+    ) -> set[bytes]:
+        """The rows that a client would be shown who reads a key of an encoded bucket."""
+        key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
         try:
@@ -218,7 +282,4 @@ class Listing(Part):
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
-        now_ms = self._cluster_ms()
-        if holds_datatype(state):
-            return content_of(values_of(state), now_ms) is not None
-        return any(value.is_alive(now_ms) for _, value in visible_values(state, coverage.conflicts))
+        return shown_rows(field, name, state, coverage.conflicts, self._cluster_ms)

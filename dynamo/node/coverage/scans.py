@@ -146,6 +146,12 @@ class Coverage:
         """How many replicas have to scan a partition."""
         return max(self.quorum.needed, self.quorum.pr)
 
+    def unmet(self, what: str, needed: int, got: int) -> QuorumError:
+        """The error for too few replicas, with what is known of their failures."""
+        error = QuorumError(what, needed=needed, got=got, definite=True)
+        error.reason = "; ".join(f"{node}: {why}" for node, why in self.reasons.items())
+        return error
+
     def slots(self, preference: PreferenceList) -> list[Slot]:
         """Who can be asked for a partition now: primaries before stand-ins, this node first."""
         view = self.view
@@ -257,7 +263,7 @@ class Scan:
         slots = [slot for slot in slots if slot.node not in self._tried]
         while missing := self._missing(filled):
             if not slots:
-                raise self._unmet("R", *missing)
+                raise self.coverage.unmet("R", *missing)
             self._add(slots.pop(0))
         self._check_primaries()
 
@@ -265,11 +271,11 @@ class Scan:
         quorum = self.coverage.quorum
         primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
         if len(primaries) < quorum.pr:
-            raise self._unmet("PR", quorum.pr, len(primaries))
+            raise self.coverage.unmet("PR", quorum.pr, len(primaries))
         for nodes in self._preference.sets:
             needed, got = share_of(quorum.pr, len(nodes), quorum.n), len(nodes & primaries)
             if got < needed:
-                raise self._unmet("PR", needed, got)
+                raise self.coverage.unmet("PR", needed, got)
 
     def _missing(self, filled: set[NodeId]) -> tuple[int, int] | None:
         """How many replicas are needed and scan, in a set where these are too few.
@@ -288,11 +294,6 @@ class Scan:
             if got < needed:
                 return needed, got
         return None
-
-    def _unmet(self, what: str, needed: int, got: int) -> QuorumError:
-        error = QuorumError(what, needed=needed, got=got, definite=True)
-        error.reason = "; ".join(f"{node}: {why}" for node, why in self.coverage.reasons.items())
-        return error
 
     def _add(self, slot: Slot) -> None:
         self._tried.add(slot.node)

@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.errors import DynamoError, StorageError
@@ -61,6 +61,7 @@ class Scrubbing(Part):
     Attributes:
         rows: number of objects and index entries checked by scans.
         entries_mended: number of index entries that were corrected.
+        on_object: further checks, which get each key and its durable state.
     """
 
     def __init__(
@@ -68,6 +69,7 @@ class Scrubbing(Part):
     ) -> None:
         self.rows = 0
         self.entries_mended = 0
+        self.on_object: list[Callable[[bytes, bytes | None], Awaitable[None]]] = []
         self._trees = trees
         self._objects = objects
         self._pacer = pacer
@@ -213,7 +215,11 @@ class Scrubbing(Part):
         """
         if key in self._objects.large:
             await self._fetch([key])
-        if self._trees.index.is_right(key, self._objects.inspect(key)):
+        state = self._objects.inspect(key)
+        is_right = self._trees.index.is_right(key, state)
+        for check in self.on_object:
+            await check(key, state)
+        if is_right:
             return
         with contextlib.suppress(StorageError):
             await committed(lambda on_commit: self._objects.after_newest(key, on_commit))

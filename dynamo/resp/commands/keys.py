@@ -21,18 +21,25 @@ async def scan(client: Client, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
     cursor = cursor_of(words[1])
     count, pattern, kind = scan_options(client, words[2:], takes_type=True)
-    databases, select = client.api.databases, partial(_matching, client, pattern)
-    cursor, names = await databases.scan(client.database, cursor, count, select, client.memory)
+    cursor, names = await _scanned(client, cursor, count, pattern)
     if kind is not None:
-        names = await databases.of_kind(client.database, names, kind)
+        names = await client.api.databases.of_kind(client.database, names, kind)
     return [b"%d" % cursor, names]
 
 
 async def keys(client: Client, words: Words) -> Reply:
     """KEYS pattern."""
-    select = partial(_matching, client, Pattern(words[1], client.pace))
-    _, names = await client.api.databases.scan(client.database, 0, None, select, client.memory)
+    _, names = await _scanned(client, 0, None, Pattern(words[1], client.pace))
     return names
+
+
+async def _scanned(
+    client: Client, cursor: int, count: int | None, pattern: Pattern
+) -> tuple[int, list[bytes]]:
+    select = partial(_matching, client, pattern)
+    return await client.api.databases.scan(
+        client.database, cursor, count, select, client.memory, pattern.prefix
+    )
 
 
 async def dbsize(client: Client, _: Words) -> Reply:

@@ -1,6 +1,15 @@
-"""Lists of keys."""
+"""Lists of keys, and queries."""
+
+from typing import Final
 
 from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Fence, Items, Reply, Request, reply, request
+
+ROWS_MAX: Final = 500
+PARTITIONS_MAX: Final = 2048
+"""Of one `FindRows`, which is answered in one turn of the loop."""
+
+UNSURE: Final = 0
+"""In place of a digest: the row is of a hidden sibling, or its record is damaged."""
 
 
 @reply(69)
@@ -42,3 +51,40 @@ class ListKeys(Request[KeysPage]):
     stands_in_for: str
     policy: int
     epoch: int = ANY_EPOCH
+
+
+@reply(118)
+class RowsPage(Reply):
+    """The first rows of a query (`core/queries/rows.py`), in order, without those of dead keys.
+
+    Attributes:
+        rows: that the node's copies have.
+        digests: for each row, that of its state; or `UNSURE`.
+        until: all rows before this one were examined; b"" if all were.
+    """
+
+    rows: Items[bytes]
+    digests: Items[int]
+    until: bytes
+
+
+@request(58, fence=Fence.ALL, is_write=False, level=3)
+class FindRows(Request[RowsPage]):
+    """Runs a query on the peer's own copies in some partitions.
+
+    Attributes:
+        bucket, field, start, stop: the `Query`.
+        partitions: at most `PARTITIONS_MAX`.
+        limit: the most rows to return, at most `ROWS_MAX`.
+        policy: a `Conflicts` number; decides which values are shown.
+        epoch: of the sender's placement.
+    """
+
+    bucket: bytes
+    field: bytes
+    start: bytes
+    stop: bytes
+    partitions: Items[int]
+    limit: int
+    policy: int
+    epoch: int

@@ -26,6 +26,7 @@ from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
 from tests.simulation.support.operators import Changes
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
+from tests.simulation.support.seekers import draw_keys
 from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.support.visitors import LONG_S, Visits
 from tests.simulation.support.workload import CHANGING, Mix
@@ -72,6 +73,7 @@ class Plan:
         reshapes: what is done to the members.
         visits: what clients with TTLs and tokens do.
         datatype_keys: those of the clients of data types; none if there are no such clients.
+        sought_keys: those of the clients that query; likewise.
         accidents: the mistakes that operators make.
     """
 
@@ -84,6 +86,7 @@ class Plan:
     reshapes: Reshapes = field(default_factory=Reshapes)
     visits: Visits = field(default_factory=Visits)
     datatype_keys: Sequence[str] = ()
+    sought_keys: Sequence[str] = ()
     accidents: Sequence[str] = ()
 
     @property
@@ -106,7 +109,8 @@ def draw(seed: int) -> Plan:
     plan, rng = _draw_members(seed), random.Random(f"{seed}/accidents")
     if seed >= NAMED_SEEDS:
         options = _with_machines(random.Random(f"{seed}/machines"), plan.options)
-        plan = replace(plan, options=options)
+        sought_keys = draw_keys(seed, plan.mix.keys[-1].partition("/")[0])
+        plan = replace(plan, options=options, sought_keys=sought_keys)
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()

@@ -42,6 +42,7 @@ from tests.simulation.support.operators import Operators
 from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.seekers import Seekers
 from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.support.visitors import Visitors
 from tests.simulation.support.workload import CHANGING, Client
@@ -134,6 +135,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     reshaper = Reshaper(world, plan.reshapes, nemesis, plan.troubles.loser)
     visitors = Visitors(world, plan.visits, copies_may_go=plan.has_losses)
     datatypes = DatatypeClients(world, plan)
+    quorums_meet = not plan.has_losses or plan.losses_are_noticed
+    seekers = Seekers(world, plan.sought_keys, quorums_meet=quorums_meet)
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
@@ -142,6 +145,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         group.create_task(reshaper.run(until_s))
         group.create_task(visitors.run(until_s))
         group.create_task(datatypes.run(until_s))
+        group.create_task(seekers.run(until_s))
         group.create_task(accidents.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
@@ -157,6 +161,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     violations = visitors.violations + (violations or visitors.broken_rules())
     violations = violations or datatypes.broken_rules(held_in_the_end)
+    violations = violations or await seekers.broken_rules()
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan, visitors) or await _judge(world, plan, history)
         violations += visitors.broken_rules() + datatypes.broken_rules(held_in_the_end)
@@ -176,6 +181,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + reshaper.counts
         + visitors.counts
         + datatypes.counts
+        + seekers.counts
         + accidents.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
@@ -210,6 +216,7 @@ def _changes_seen(operators: Operators) -> Counter[str]:
 async def _quiet(world: World, plan: Plan) -> list[Violation]:
     """Wait until nothing is left to do; what still is when there was time enough."""
     keys = [key_of(name) for name in (*plan.mix.keys, *plan.visits.keys, *plan.datatype_keys)]
+    keys += map(key_of, plan.sought_keys)
     return await _nothing_left("unsettled", lambda: _unquiet(world, keys, plan), QUIET_S_MAX)
 
 

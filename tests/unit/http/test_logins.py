@@ -17,7 +17,16 @@ from dynamo.http.server import connection
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import PLAIN, connected, serving
 
-NAMES = {"bucket_type": "counters", "bucket": "b", "key": "k", "node": "n9", "user": "nobody"}
+NAMES = {
+    "field": "f_bin",
+    "term": "a",
+    "last_term": "b",
+    "bucket_type": "counters",
+    "bucket": "b",
+    "key": "k",
+    "node": "n9",
+    "user": "nobody",
+}
 OBJECT = "/buckets/b/keys/k"
 
 

@@ -31,6 +31,16 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         },
         "additionalProperties": False,
     },
+    "QueryResults": {
+        "type": "object",
+        "description": "Keys in the order of term and key; a full page has a continuation.",
+        "properties": {
+            "keys": named("Names"),
+            "results": array({"type": "object", "additionalProperties": TEXT}),
+            "continuation": TEXT,
+        },
+        "additionalProperties": False,
+    },
     "ListError": of(
         "Why the list is not complete: `timeout`, `insufficient_vnodes_available`, or a sentence.",
         TEXT,

@@ -1,0 +1,1 @@
+"""Queries for ranges of keys and of secondary indexes."""

@@ -1,0 +1,88 @@
+"""A query as a range of rows (`rows.py`), and the continuation that resumes it.
+
+Error texts are Riak's to the letter where Riak has one, because clients match on them.
+"""
+
+import zlib
+from base64 import b64decode, urlsafe_b64encode
+from typing import Final, NamedTuple
+
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.queries.rows import KEYS, row_start
+from dynamo.errors import BadRequest
+
+_CHECKSUM_BYTES: Final = 4
+
+
+class Query(NamedTuple):
+    """Asks for the rows from `start` to before `stop`.
+
+    Attributes:
+        bucket: encoded.
+        field: of an index, in lower case; or `KEYS`.
+        stop: b"" for no end.
+    """
+
+    bucket: bytes
+    field: bytes = KEYS
+    start: bytes = b""
+    stop: bytes = b""
+
+    def has(self, row: bytes) -> bool:
+        """Whether a row is in the range."""
+        return self.start <= row and (not self.stop or row < self.stop)
+
+    def continuation(self, last_row: bytes) -> str:
+        """A text with which any node goes on behind a row."""
+        return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
+
+    def resumed(self, continuation: str) -> "Query":
+        """The rest of this query.
+
+        Raises:
+            BadRequest: no query of this bucket and field has given this continuation.
+        """
+        try:
+            data = b64decode(continuation, altchars=b"-_", validate=True)
+        except ValueError:
+            data = b""
+        row = data[:-_CHECKSUM_BYTES]
+        if not row or data[-_CHECKSUM_BYTES:] != self._checksum(row):
+            raise BadRequest(
+                'Invalid "continuation". Give that of the page before, unchanged, with the same'
+                " bucket and field"
+            )
+        return self._replace(start=max(self.start, row + b"\0"))
+
+    def _checksum(self, row: bytes) -> bytes:
+        return zlib.crc32(self.bucket + self.field + row).to_bytes(_CHECKSUM_BYTES)
+
+
+def of_prefix(bucket: Bucket, prefix: bytes) -> Query:
+    """The query for the keys that begin with a prefix."""
+    stem = prefix.rstrip(b"\xff")
+    return Query(encode_bucket(bucket), KEYS, prefix, stem and stem[:-1] + bytes([stem[-1] + 1]))
+
+
+def of_terms(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Query:
+    """The query for the terms from `first` to `last`, also of Riak's fields `$key` and `$bucket`.
+
+    Raises:
+        BadRequest: the field has no known type, or a term is not of it.
+    """
+    encoded, field = encode_bucket(bucket), field.lower()
+    if field == b"$bucket":
+        return Query(encoded)
+    if field == b"$key":
+        return Query(encoded, KEYS, first, last + b"\0")
+    if not field.endswith((b"_bin", b"_int")):
+        raise BadRequest(f"Invalid query: {{unknown_field_type,{_quoted(field)}}}")
+    start, end = row_start(field, first), row_start(field, last)
+    if start is None or end is None:
+        wrong = _quoted(last if start else first)
+        raise BadRequest(f"Invalid query: {{field_parsing_failed,{{{_quoted(field)},{wrong}}}}}")
+    return Query(encoded, field, start, end[:-1] + b"\1")
+
+
+def _quoted(text: bytes) -> str:
+    return f'<<"{text[:200].decode("utf-8", "backslashreplace")}">>'

@@ -1,0 +1,90 @@
+"""Rows: what a query finds, as bytes whose order is that of the results.
+
+    among keys     the key's name
+    in an index    term | 00 00 | the key's name
+
+In a term 00 is written as 00 01, so a term comes before those that it begins. An integer is its
+sign and length in two bytes, and then its bytes. So every query is one range of rows, and one row
+says where it goes on.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.codec import index_entries
+from dynamo.core.conflicts import visible_values
+from dynamo.core.datatypes.join import content_of, holds_datatype, time_for, values_of
+from dynamo.core.quorum import Conflicts
+from dynamo.core.siblings import Siblings
+
+KEYS: Final = b""
+"""In place of a field: the rows are the keys themselves."""
+
+_END: Final = b"\0\0"
+_ZERO: Final = 0x8000
+_INTEGER: Final = re.compile(rb"[+-]?[0-9]{1,1000}")
+
+
+def row_start(field: bytes, term: bytes) -> bytes | None:
+    """What the rows of a term begin with; None if the field cannot have this term."""
+    if field.endswith(b"_int") and _INTEGER.fullmatch(term):
+        number = int(term)
+        size = (number.bit_length() + 7) // 8
+        head = _ZERO - size if number < 0 else _ZERO + size
+        term = head.to_bytes(2) + (number % (1 << 8 * size)).to_bytes(size)
+    elif not field.endswith(b"_bin"):
+        return None
+    return term.replace(b"\0", b"\0\1") + _END
+
+
+def name_in(field: bytes, row: bytes) -> bytes:
+    """The name of the key in a row."""
+    return row if field == KEYS else row.partition(_END)[2]
+
+
+def term_in(field: bytes, row: bytes) -> bytes:
+    """The term in a row, an integer in digits. Among keys it is the name."""
+    if field == KEYS:
+        return row
+    term = row.partition(_END)[0].replace(b"\0\1", b"\0")
+    if not field.endswith(b"_int"):
+        return term
+    number = int.from_bytes(term[2:])
+    is_negative = int.from_bytes(term[:2]) < _ZERO
+    return b"%d" % (number - (1 << 8 * len(term[2:])) if is_negative else number)
+
+
+def held_rows(field: bytes, name: bytes, state: bytes) -> set[bytes]:
+    """The rows of all siblings in an encoded state, also of hidden and expired ones."""
+    if field == KEYS:
+        return {name}
+    starts = (row_start(field, term) for its, term in index_entries(state) if its == field)
+    return {start + name for start in starts if start}
+
+
+def shown_rows(
+    field: bytes, name: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
+) -> set[bytes]:
+    """The rows of the values that a read shows. The time is asked for only if one expires.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    if field == KEYS and holds_datatype(state):
+        every = values_of(state)
+        return set() if content_of(every, time_for(every, now_ms)) is None else {name}
+    shown = [
+        value
+        for _, value in visible_values(state, conflicts)
+        if value.is_alive(0 if value.expires_at_ms is None else now_ms())
+    ]
+    if field == KEYS:
+        return {name} if shown else set()
+    entries = (map(_stored, entry) for value in shown for entry in value.indexes)
+    starts = (row_start(field, term) for its, term in entries if its == field)
+    return {start + name for start in starts if start}
+
+
+def _stored(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")

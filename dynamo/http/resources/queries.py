@@ -1,0 +1,124 @@
+"""The handler for queries of secondary indexes, `$key` and `$bucket`, as Riak answers them."""
+
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from typing import Final
+
+from dynamo.api.api import Api
+from dynamo.core.ids import Bucket
+from dynamo.core.queries.query import Query, of_terms
+from dynamo.core.queries.rows import KEYS, name_in, term_in
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
+from dynamo.http.negotiation import form_for
+from dynamo.http.parameters import WHOLE_NUMBER, parse_query
+from dynamo.http.paths import Target
+from dynamo.http.reply import JSON, NO_PATH, NOT_ACCEPTABLE, PLAIN, RETRY, VARY, Reply, Stream, text
+from dynamo.http.request import Request
+from dynamo.http.resources.buckets import KEYS_TIMEOUT_MS, WholeLists, as_text, failure, json_bytes
+
+_BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
+"""JSON in ASCII has no line break, so no part can hold a line with it."""
+
+_MULTIPART: Final = f"Content-Type: multipart/mixed;boundary={_BOUNDARY}\r\n"
+_PART: Final = f"\r\n--{_BOUNDARY}\r\nContent-Type: application/json\r\n\r\n".encode()
+_END: Final = f"\r\n--{_BOUNDARY}--\r\n".encode()
+
+_TIMED_OUT: Final = Reply(503, PLAIN + VARY + RETRY, b"request timed out\n")
+
+
+class _Results:
+    """Renders the pages of one query."""
+
+    def __init__(self, query: Query, wanted: int | None, *, with_terms: bool) -> None:
+        self.name = "results" if with_terms else "keys"
+        self._query = query
+        self._left = wanted
+        self._last = b""
+
+    def of(self, rows: list[bytes]) -> list[object]:
+        field, self._last = self._query.field, rows[-1]
+        self._left = self._left and self._left - len(rows)
+        if self.name == "keys":
+            return [as_text(name_in(field, row)) for row in rows]
+        return [{as_text(term_in(field, row)): as_text(name_in(field, row))} for row in rows]
+
+    def ending(self) -> dict[str, str]:
+        """A full page has a continuation even if nothing follows; Riak's clients rely on that."""
+        return {"continuation": self._query.continuation(self._last)} if self._left == 0 else {}
+
+
+class Queries:
+    """Handler for the paths of indexes."""
+
+    def __init__(self, api: Api, whole_lists: WholeLists) -> None:
+        self._api = api
+        self._whole_lists = whole_lists
+
+    async def query(self, request: Request, target: Target, query: str) -> Reply | Stream:
+        """GET of the keys with a term, or with one in a range."""
+        bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
+        if not self._api.buckets.exists(bucket):
+            return NO_PATH
+        try:
+            wanted, with_terms = _wanted(given), _flag("return_terms", given)
+            _flag("pagination_sort", given)  # results are always in order
+        except BadRequest as error:
+            return text(400, str(error))  # Riak ends these texts without a line break
+        asked = of_terms(bucket, target.field, target.key, target.last or target.key)
+        if continuation := given.get("continuation"):
+            asked = asked.resumed(continuation)
+        regex = given.get("term_regex")
+        pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
+        pages = self._api.queries.rows(bucket, asked, _timeout_s(given), wanted, pattern)
+        with_terms = with_terms and bool(target.last) and asked.field != KEYS
+        results = _Results(asked, wanted, with_terms=with_terms)
+        if given.get("stream") == "true":
+            return Stream(_MULTIPART + VARY, _streamed(pages, results))
+        if form_for(request.headers, ("application/json",)) is None:
+            return NOT_ACCEPTABLE
+        try:
+            async with aclosing(pages):
+                listed = await self._whole_lists.joined(results.of(page) async for page in pages)
+        except DeadlineExceeded:
+            return _TIMED_OUT
+        ending = json_bytes(results.ending())[1:-1]
+        body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
+        return Reply(200, JSON + VARY, body)
+
+
+async def _streamed(
+    pages: AsyncGenerator[list[bytes], None], results: _Results
+) -> AsyncGenerator[bytes, None]:
+    try:
+        async with aclosing(pages):
+            async for page in pages:
+                yield _PART + json_bytes({results.name: results.of(page)})
+        last: Mapping[str, str] = results.ending()
+    except DynamoError as error:
+        last = failure(error)
+    yield _PART + json_bytes(last) + _END if last else _END
+
+
+def _wanted(given: Mapping[str, str]) -> int | None:
+    value = given.get("max_results", "all")
+    if value == "all":
+        return None
+    if not WHOLE_NUMBER.fullmatch(value):
+        value = f'"{value}"'
+    elif int(value) > 0:
+        return min(int(value), 2**62)
+    raise BadRequest(f'Invalid "max_results". {value} is not a positive integer')
+
+
+def _flag(name: str, given: Mapping[str, str]) -> bool:
+    value = given.get(name, "false")
+    if value.lower() not in ("true", "false"):
+        raise BadRequest(f'Invalid "{name}". "{value}" is not a boolean')
+    return value.lower() == "true"
+
+
+def _timeout_s(given: Mapping[str, str]) -> float:
+    value = given.get("timeout", "0")
+    if not WHOLE_NUMBER.fullmatch(value) or int(value) < 0:
+        raise BadRequest(f'Bad timeout value "{value}". Must be a non-negative integer')
+    return min(int(value) or KEYS_TIMEOUT_MS, KEYS_TIMEOUT_MS) / 1000

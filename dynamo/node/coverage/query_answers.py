@@ -1,0 +1,230 @@
+"""Answers a query from this node's own copies: it reads the state of each candidate."""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Final
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.deaths import death_ms
+from dynamo.core.queries.query import Query
+from dynamo.core.queries.rows import KEYS, held_rows, shown_rows
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import (
+    BadRequest,
+    CodecError,
+    Corrupted,
+    DeadlineExceeded,
+    DynamoError,
+    NotReady,
+    Overloaded,
+    PlacementPassed,
+)
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.refill import Refill
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
+from dynamo.storage.candidates import Candidate, candidates
+from dynamo.storage.engine import Engine
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.pages import PAGE_BYTES_MAX
+from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, place_of
+from dynamo.storage.terms import TermIndex, field_prefix
+from dynamo.storage.tree_index import state_digest
+
+CANDIDATES_MAX: Final = 2 * ROWS_MAX
+"""A page ends after so many, also if they are deleted or of other partitions."""
+
+ALIKE_MAX: Final = 2000
+ALIKE_BYTES_MAX: Final = 64 * 2**20
+"""Of the objects whose rows have one stem. All are read in one turn of the loop."""
+
+_ROWS_BYTES_MAX: Final = 2**19
+
+_POLICIES: Final = frozenset(Conflicts)
+
+
+class QueryAnswers(Part):
+    """Finds the rows of a query in some partitions."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        engine: Engine,
+        objects: ObjectStore,
+        terms: TermIndex,
+        refill: Refill,
+        now_ms: Callable[[], int],
+    ) -> None:
+        """`now_ms` raises `NotReady` while the time is in doubt."""
+        self._view = view
+        self._engine = engine
+        self._objects = objects
+        self._terms = terms
+        self._refill = refill
+        self._now_ms = now_ms
+
+    def handlers(self) -> Handlers:
+        return {FindRows: self._find}
+
+    def _find(self, request: FindRows, asked: Asked) -> None:
+        self._check(request)
+        if not self._engine.is_cold:
+            asked.respond(self._page(request))
+            return
+        epoch, objects = self._view.ring.epoch, self._objects
+
+        def fetched(is_in_time: bool) -> None:
+            try:
+                if not is_in_time:
+                    raise DeadlineExceeded(definite=True)
+                if self._view.ring.epoch != epoch:
+                    raise PlacementPassed(f"epoch {epoch} has passed")
+                answer: RowsPage | DynamoError = self._page(request)
+            except DynamoError as error:
+                answer = error
+            asked.respond(answer)
+
+        first = islice(self._candidates(request), request.limit)
+        keys = [one.key for one in first if one.key and one.key not in objects.large]
+        objects.fetcher.fetch(keys, asked.deadline_s, fetched)
+
+    def _check(self, request: FindRows) -> None:
+        partitions = request.partitions
+        if not 0 < request.limit <= ROWS_MAX or len(partitions) > PARTITIONS_MAX:
+            raise BadRequest(f"a page has 1 to {ROWS_MAX} rows of {PARTITIONS_MAX} partitions")
+        if not all(0 <= partition < self._view.ring.partitions for partition in partitions):
+            raise BadRequest("there is no such partition")
+        if request.policy not in _POLICIES:
+            raise BadRequest(f"{request.policy} is not a conflict policy")
+        if not self._refill.is_over:
+            raise Corrupted("some keys may have been lost with the disk")
+        if request.field != KEYS and not self._terms.is_complete:
+            raise NotReady("it is still indexing the values from before the upgrade")
+
+    def _candidates(self, request: FindRows) -> Iterator[Candidate]:
+        return candidates(self._engine, _query_of(request), request.partitions, request.limit)
+
+    def _page(self, request: FindRows) -> RowsPage:
+        page = _Page(request, self._objects, self._now_ms)
+        until = b""
+        for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
+            if page.is_full:
+                until = stem
+                break
+            page.add(alike)
+        if page.surplus:
+            with suppress(Overloaded):  # the next query meets them again
+                self._terms.strike(page.surplus)
+        return page.reply(until)
+
+
+class _Page:
+    """The answer to one request, while it is made.
+
+    Attributes:
+        surplus: the places of index entries that their objects do not have.
+    """
+
+    def __init__(self, request: FindRows, objects: ObjectStore, now_ms: Callable[[], int]) -> None:
+        self.surplus: list[bytes] = []
+        self._query = _query_of(request)
+        self._limit = request.limit
+        self._partitions = set(request.partitions)
+        self._conflicts = Conflicts(request.policy)
+        self._objects = objects
+        self._now_ms = now_ms
+        self._digests: dict[bytes, int] = {}
+        self._candidates = self._read_bytes = 0
+        # By key, the rows that it has. A value may have thousands of terms, and is read once.
+        self._known: dict[bytes, dict[bytes, int | None] | None] = {}
+
+    @property
+    def is_full(self) -> bool:
+        return (
+            len(self._digests) >= self._limit
+            or self._candidates >= CANDIDATES_MAX
+            or self._read_bytes > PAGE_BYTES_MAX
+        )
+
+    def add(self, alike: Iterator[Candidate]) -> None:
+        """Take all candidates of one stem."""
+        for count, candidate in enumerate(alike):
+            if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
+                raise BadRequest(
+                    f"more than {ALIKE_MAX} results, or {ALIKE_BYTES_MAX >> 20} MiB of values,"
+                    f" agree in the first {len(candidate.stem)} bytes of term and key, and cannot"
+                    " be put in order; use shorter terms and keys"
+                )
+            self._candidates += 1
+            key = candidate.key or self._key_at(candidate.owner)
+            if key and self._objects.partition_of(key) in self._partitions:
+                self._take(candidate, key)
+
+    def _key_at(self, owner: bytes) -> bytes | None:
+        if not owner:
+            raise Corrupted("an entry of the index is damaged")
+        if int.from_bytes(owner[:PARTITION_BYTES]) not in self._partitions:
+            return None
+        key = self._objects.key_of(owner)
+        return key if key and key.startswith(self._query.bucket) else None
+
+    def _take(self, candidate: Candidate, key: bytes) -> None:
+        query = self._query
+        if key not in self._known:
+            self._known[key] = self._rows_of(key)
+        rows = self._known[key]
+        if query.field == KEYS:
+            row = key[len(query.bucket) :]
+        elif candidate.key:
+            row = candidate.place[len(field_prefix(query.bucket, query.field)) :]
+        elif rows is None:
+            raise Corrupted("a record is damaged, and its long term is lost with it")
+        else:
+            prefix = field_prefix(query.bucket, query.field)
+            long = (row for row in rows if len(prefix) + len(row) > CUT_BYTES)
+            row = next((row for row in long if place_of(prefix, row) == candidate.place), b"")
+        if rows is None or row in rows:
+            digest = UNSURE if rows is None else rows[row]
+            if digest is not None and query.has(row):
+                self._digests[row] = digest
+        elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
+            self.surplus.append(candidate.place)
+
+    def _rows_of(self, key: bytes) -> dict[bytes, int | None] | None:
+        """What to say of each row of an object, None if nothing; None if its record is lost."""
+        state = self._objects.get(key)
+        if state is None:
+            return None if self._objects.is_lost(key) else {}
+        self._read_bytes += len(state)
+        field, name = self._query.field, key[len(self._query.bucket) :]
+        held = held_rows(field, name, state)
+        try:
+            at_ms = death_ms(state)
+            if at_ms == 0 or (at_ms is not None and at_ms <= self._now_ms()):
+                return dict.fromkeys(held)
+            siblings = decode_siblings(state)
+            shown = held
+            if len(siblings) > 1:
+                shown = shown_rows(field, name, siblings, self._conflicts, self._now_ms)
+        except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
+            shown = set()
+        digest = state_digest(key, state)
+        return {row: digest if row in shown else UNSURE for row in held}
+
+    def reply(self, until: bytes) -> RowsPage:
+        """The first rows that were found before `until`."""
+        page, size_bytes = RowsPage([], [], until), 0
+        for row in sorted(self._digests):
+            if len(page.rows) == self._limit or size_bytes > _ROWS_BYTES_MAX:
+                page.until = row
+                break
+            page.rows.append(row)
+            page.digests.append(self._digests[row])
+            size_bytes += len(row)
+        return page
+
+
+def _query_of(request: FindRows) -> Query:
+    return Query(request.bucket, request.field, request.start, request.stop)

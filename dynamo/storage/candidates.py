@@ -1,0 +1,76 @@
+"""Finds on the disk the objects that may match a query, in the order of their rows.
+
+Keys are in order within each partition, so those of the asked partitions are merged. Terms are in
+order in their own table. A long row is cut in its place (`records.py`), so rows that agree in all
+that is kept of them, their *stem*, are in no order. Whoever reads them must take all, and sort.
+"""
+
+import heapq
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from dynamo.core.queries.query import Query
+from dynamo.core.queries.rows import KEYS, name_in
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
+from dynamo.storage.records import CUT_BYTES, after_prefix, next_place, partition_prefix
+from dynamo.storage.terms import field_prefix
+
+_PLACES_AT_ONCE_MAX = 256
+
+
+class Candidate(NamedTuple):
+    """An object, or an entry of an index.
+
+    Attributes:
+        stem: the row, as far as it is in order.
+        place: its own.
+        key: encoded; b"" if the place is cut.
+        owner: the place of its object if the place is cut, else b"".
+    """
+
+    stem: bytes
+    place: bytes
+    key: bytes
+    owner: bytes
+
+
+def candidates(
+    engine: Engine, query: Query, partitions: Sequence[int], expected: int
+) -> Iterator[Candidate]:
+    """All durable candidates by their stems, read as they are taken; terms of any partition.
+
+    Args:
+        engine: where they are.
+        query: which.
+        partitions: where to look for keys.
+        expected: about so many will be taken.
+
+    Raises:
+        StorageError: the disk cannot be read.
+    """
+    if query.field != KEYS:
+        return _within(engine, query, field_prefix(query.bucket, query.field), expected)
+    each = expected // max(len(partitions), 1)
+    prefixes = (partition_prefix(partition) + query.bucket for partition in partitions)
+    return heapq.merge(*(_within(engine, query, prefix, each) for prefix in prefixes))
+
+
+def _within(engine: Engine, query: Query, prefix: bytes, expected: int) -> Iterator[Candidate]:
+    table = Table.OBJECTS if query.field == KEYS else Table.TERMS
+    start, end = (prefix + query.start)[:CUT_BYTES], prefix + query.stop
+    stop = end if query.stop and len(end) <= CUT_BYTES else after_prefix(end[:CUT_BYTES])
+    count = min(expected + 2, _PLACES_AT_ONCE_MAX)
+    while stop is None or start < stop:
+        places = engine.keys(table, start, stop, count)
+        for place in places:
+            stem = place[len(prefix) : CUT_BYTES]
+            if len(place) < KEY_BYTES_MAX:
+                key = query.bucket + name_in(query.field, place[len(prefix) :])
+                yield Candidate(stem, place, key, b"")
+            else:
+                owner = place if table is Table.OBJECTS else engine.get(table, place)
+                yield Candidate(stem, place, b"", owner or b"")
+        # A damaged place may be out of order, and must not lead backwards.
+        if len(places) < count or places[-1] < start:
+            return
+        start, count = next_place(places[-1]), min(2 * count, _PLACES_AT_ONCE_MAX)

@@ -1,0 +1,170 @@
+"""The table of the secondary indexes, which follows the objects.
+
+    "t" | hash of bucket and field | row     nothing; if the place is cut, that of the object
+    "k" | place of the object                the places of its terms
+
+Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
+removed without being read. Entries never travel: each node makes them from the states that it
+stores, for all siblings. A change stores all of them again, as the commit before it may fail.
+
+An entry only names a candidate, and the object decides (`candidates.py`). So a surplus entry does
+no harm, and the query that meets it removes it.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from dynamo.core.codec import index_entries
+from dynamo.core.ids import prefixes_of
+from dynamo.core.queries.rows import row_start
+from dynamo.storage.companions import UNREAD, Change
+from dynamo.storage.engine import KEY_BYTES_MAX, Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.records import place_of
+
+_TABLE: Final = Table.TERMS
+
+_COMPLETE_MARK: Final = b"terms"
+"""In `META`: every object has its entries."""
+
+_encode_places = msgspec.msgpack.Encoder().encode
+_decode_places = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class TermIndex:
+    """The index entries of one node, a `Companion` of its objects. Keys and states are encoded.
+
+    Attributes:
+        is_kept: changes store their entries. Programs below level 3 would not keep them right.
+        is_complete: so have the objects from before that (`node/coverage/indexing.py`).
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        """Raises `StorageError` if the disk cannot be read."""
+        self._engine = engine
+        self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
+        self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add the changes of the entries to their batch."""
+        if self.is_kept:
+            for change in changes:
+                after = index_entries(change.after)
+                if after or self._is_used:
+                    self._follow(change, after, batch)
+        return _nothing
+
+    def _follow(
+        self, change: Change, after: Sequence[tuple[bytes, bytes]], batch: list[Operation]
+    ) -> None:
+        former: Sequence[bytes] = ()
+        if change.before is UNREAD:
+            former = self._listed(change.place)
+        elif (before := index_entries(change.before)) and before != after:
+            former = _places(change.key, before)
+        if after or former:
+            self._replace(change.place, former, _places(change.key, after), batch)
+
+    def _replace(
+        self, owner: bytes, former: Sequence[bytes], places: list[bytes], batch: list[Operation]
+    ) -> None:
+        if former:
+            kept = set(places)
+            batch += [Delete(_TABLE, place) for place in former if place not in kept]
+        if not places:
+            batch.append(Delete(_TABLE, _list_place(owner)))
+            return
+        self._is_used = True
+        batch += [Put(_TABLE, place, _value(place, owner)) for place in places]
+        batch.append(Put(_TABLE, _list_place(owner), _encode_places(places)))
+
+    def _listed(self, owner: bytes) -> list[bytes]:
+        """The places of an object's durable entries; none if their list is damaged."""
+        listed = self._engine.get(_TABLE, _list_place(owner))
+        try:
+            places = _decode_places(listed) if listed else []
+        except msgspec.DecodeError:
+            return []
+        return [place for place in places if 0 < len(place) <= KEY_BYTES_MAX]
+
+    def remembers(self, key: bytes) -> bool:
+        """Never: there may be an entry without an object."""
+        return False
+
+    def in_doubt(self, place: bytes) -> None:
+        """The entries of a lost object stay, so that queries ask other replicas about it."""
+
+    def is_right(self, owner: bytes, key: bytes, state: bytes) -> bool:
+        """Whether the object at the place `owner` has the durable entries of this state.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        places = _places(key, index_entries(state))
+        if not (places or self._is_used):
+            return True
+        return self._listed(owner) == places and all(
+            self._engine.get(_TABLE, place) == _value(place, owner) for place in places
+        )
+
+    def put_right(self, objects: Iterable[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
+        """Store the entries of objects, each given as place, key and newest state.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+            StorageError: the disk cannot be read.
+        """
+        batch: list[Operation] = []
+        for owner, key, state in objects:
+            self._replace(owner, self._listed(owner), _places(key, index_entries(state)), batch)
+        self._engine.commit(batch, on_done)
+
+    def strike(self, places: Iterable[bytes]) -> None:
+        """Remove surplus entries. No change of their objects may be on its way.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        self._engine.commit([Delete(_TABLE, place) for place in places], lambda _error: None)
+
+    def mark_complete(self, on_done: OnCommit) -> None:
+        """Note on the disk that every object has its entries.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        self._engine.commit([Put(Table.META, _COMPLETE_MARK, b"1")], on_done)
+
+
+@lru_cache(maxsize=256)
+def field_prefix(bucket: bytes, field: bytes) -> bytes:
+    """What the places of an index begin with. No client can make two indexes share it."""
+    return b"t" + blake2b(bucket + field, digest_size=16).digest()
+
+
+def _places(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
+    """Malformed entries, which an old dump may have brought, get none."""
+    if not entries:
+        return []
+    bucket = prefixes_of(key)[0]
+    name = key[len(bucket) :]
+    return [
+        place_of(field_prefix(bucket, field), start + name)
+        for field, term in entries
+        if (start := row_start(field, term))
+    ]
+
+
+def _value(place: bytes, owner: bytes) -> bytes:
+    return owner if len(place) == KEY_BYTES_MAX else b""
+
+
+def _list_place(owner: bytes) -> bytes:
+    return place_of(b"k", owner)
+
+
+def _nothing() -> None:
+    pass

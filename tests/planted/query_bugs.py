@@ -1,0 +1,25 @@
+"""Ways to answer queries that look right. They are planted as the bugs of `bugs.py` are."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from dynamo.node.coverage import queries
+from tests.planted.replacing import replaced
+
+
+@contextmanager
+def unites_the_answers() -> Iterator[None]:
+    """A row that any replica shows is a result."""
+    with replaced(queries, "is_agreed", lambda _: lambda digests, replicas: any(digests)):
+        yield
+
+
+@contextmanager
+def asks_one_replica() -> Iterator[None]:
+    """One replica of each partition answers, as in Riak."""
+
+    def wrong(right):
+        return lambda it, preference: right(it, preference)[:1]
+
+    with replaced(queries.Search, "_quorum_of", wrong):
+        yield

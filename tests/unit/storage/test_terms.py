@@ -1,0 +1,32 @@
+import re
+from pathlib import Path
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+import dynamo
+from dynamo.core.queries.rows import name_in, row_start, term_in
+
+NAMES = st.binary(min_size=1, max_size=3) | st.sampled_from([b"\0", b"\0\0", b"\1"])
+TEXTS = st.lists(st.sampled_from([b"\0", b"\1", b"a", b"\xff"]), max_size=3).map(b"".join)
+
+
+@given(
+    st.lists(st.tuples(TEXTS, NAMES), max_size=8)
+    | st.lists(st.tuples(st.integers(-260, 260) | st.integers(), NAMES), max_size=8)
+)
+def test_rows_are_in_the_order_of_term_and_key_and_give_both_back(pairs):
+    field = b"f_int" if pairs and isinstance(pairs[0][0], int) else b"f_bin"
+    texts = [(b"%d" % term if field == b"f_int" else term, name) for term, name in sorted(pairs)]
+    rows = sorted(row_start(field, term) + name for term, name in texts)
+    assert [(term_in(field, row), name_in(field, row)) for row in rows] == texts
+
+
+def test_objects_are_changed_in_one_place_which_every_companion_follows():
+    """A second way to the table would store states without their index entries."""
+    package = Path(dynamo.__file__).parent
+    changing = re.compile(r"\b(Put|Delete)\(\s*(Table\.OBJECTS|_TABLE)")
+    users = [path for path in package.rglob("*.py") if "Table.OBJECTS" in path.read_text()]
+    [store] = [path for path in users if changing.search(path.read_text())]
+    methods = store.read_text().split("    def ")
+    assert all(".along(" in one for one in methods if "_engine.commit(" in one)
