@@ -444,6 +444,23 @@ def decode_value(data: Encoded) -> Value:
     )
 
 
+def lone_head(encoded: bytes) -> tuple[int, _Head] | None:
+    """Counter and head of a state with one actor and one value; None for any other bytes.
+
+    Raises:
+        CodecError: the head is malformed.
+    """
+    start = _LONE_BYTES + _U32_BYTES
+    if len(encoded) <= start:
+        return None
+    clock_bytes, _, counter, live, size = _LONE.unpack_from(encoded)
+    end = start + _length_at(encoded, _LONE_BYTES)[0]
+    is_lone = clock_bytes == _ENTRY_BYTES and live == 1 and size == len(encoded) - _LONE_BYTES
+    if not (is_lone and 0 < counter <= _COUNTER_MAX and end <= len(encoded)):
+        return None
+    return counter, _decode_head(encoded[start:end])
+
+
 def _decode_head(data: bytes) -> _Head:
     try:
         if data[0] == _LONG:

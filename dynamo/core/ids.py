@@ -137,6 +137,12 @@ def decode_key(data: bytes) -> Key:
     Raises:
         CodecError: `data` is no encoded key.
     """
+    type_end, bucket_end = check_encoded_key(data)
+    return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])
+
+
+def check_encoded_key(data: bytes) -> tuple[int, int]:
+    """Where bucket type and bucket end. Raises as `decode_key`, which takes twice as long."""
     type_end = 1 + data[0] if data else 0
     bucket_end = type_end + 2 + int.from_bytes(data[type_end : type_end + 2], "big")
     if not (
@@ -145,4 +151,4 @@ def decode_key(data: bytes) -> Key:
         and 0 < len(data) - bucket_end <= KEY_BYTES_MAX
     ):
         raise CodecError(f"not an encoded key: {data[:32]!r}")
-    return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])
+    return type_end, bucket_end

@@ -27,10 +27,12 @@ class RecentlyCollected:
     """The tombstones that were collected last. Keys and states are encoded."""
 
     def __init__(self) -> None:
+        self.is_empty = True
         self._until_s: OrderedDict[bytes, float] = OrderedDict()
 
     def add(self, key: bytes, tombstone: bytes, now_s: float) -> None:
         """A tombstone was collected."""
+        self.is_empty = False
         self._until_s[_digest(key, tombstone)] = now_s + KEPT_S
         if len(self._until_s) > KEPT_MAX:
             self._until_s.popitem(last=False)

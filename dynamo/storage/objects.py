@@ -27,7 +27,7 @@ from dynamo.core.codec import (
 )
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms
-from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
+from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import StorageError
 from dynamo.storage.collected import RecentlyCollected
@@ -165,7 +165,7 @@ class ObjectStore(ObjectReader):
         if live and counter > ours.seen().get(actor, 0):
             self._minter.renew()  # only a restore brings an own dot back; the next ones may be used
         if not held:
-            decode_key(key)
+            check_encoded_key(key)
             return held if self._is_collected(key, incoming) else incoming
         if theirs.merge(ours) is theirs:
             return incoming
@@ -266,9 +266,9 @@ class ObjectStore(ObjectReader):
             self._collected.add(key, tombstone, asyncio.get_running_loop().time())
 
     def _is_collected(self, key: bytes, state: bytes) -> bool:
-        return death_ms(state) is not None and self._collected.has(
-            key, state, asyncio.get_running_loop().time()
-        )
+        if self._collected.is_empty or death_ms(state) is None:
+            return False
+        return self._collected.has(key, state, asyncio.get_running_loop().time())
 
     # -- commits ---------------------------------------------------------------------------------
 

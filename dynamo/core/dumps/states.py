@@ -17,12 +17,18 @@ from collections.abc import Iterator, Sequence
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core import expiry
-from dynamo.core.codec import decode_siblings, encode_siblings, encode_value, is_of_level_2
+from dynamo.core.codec import (
+    decode_siblings,
+    encode_siblings,
+    encode_value,
+    is_of_level_2,
+    lone_head,
+)
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.versions import level_of, to_version
 from dynamo.core.dumps.counts import check_entries, check_items, check_join
-from dynamo.core.ids import ACTOR_BYTES, Actor, decode_key
+from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -39,12 +45,10 @@ class Dumped(NamedTuple):
     """A state of a dump that has passed the checks.
 
     Attributes:
-        state: decoded.
         encoded: as in the dump.
         plain_until_ms: if it is one plain object, when that expires; otherwise 0.
     """
 
-    state: Siblings
     encoded: bytes
     plain_until_ms: int
 
@@ -60,8 +64,9 @@ class Dumped(NamedTuple):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
+        dumped = decode_siblings(self.encoded)
         outcome, state = restored(
-            self.state, decode_siblings(held), conflicts, now_ms, is_own=is_own, undelete=undelete
+            dumped, decode_siblings(held), conflicts, now_ms, is_own=is_own, undelete=undelete
         )
         return outcome, b"" if state is None else encode_siblings(state)
 
@@ -72,7 +77,7 @@ def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -
 
 
 def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> Iterator[Dumped]:
-    """Decode the states of a page, which anybody may have made, for a cluster of this level.
+    """Check the states of a page, which anybody may have made, for a cluster of this level.
 
     Raises:
         BadRequest: reads or writes of one of the keys would fail if its state were stored.
@@ -82,14 +87,27 @@ def each_checked(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> 
     entries = 0
     for key, encoded in zip(keys, states, strict=True):
         try:
-            decode_key(key)
+            check_encoded_key(key)
             entries = check_entries(encoded, entries)
-            yield _checked(encoded, level)
+            if not (until_ms := _plain_until_ms(encoded, level)):
+                _check_state(encoded, level)
+            yield Dumped(encoded, until_ms)
         except CodecError as error:
             raise BadRequest(f"the key {key!r:.100} cannot be restored: {error}") from error
 
 
-def _checked(encoded: bytes, level: int) -> Dumped:
+def _plain_until_ms(encoded: bytes, level: int) -> int:
+    """When a state of one valid plain object expires; 0 for others. Only its head is decoded."""
+    if level < 2 or (lone := lone_head(encoded)) is None:
+        return 0
+    counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = lone
+    if counter > _COUNTER_MAX or state_bytes or deleted:
+        return 0
+    _check_headers(content_type + encoding, (*meta, *indexes))
+    return expiry.NEVER_MS if at_ms is None else at_ms
+
+
+def _check_state(encoded: bytes, level: int) -> None:
     state = decode_siblings(encoded)
     check_items(state)
     for counter, live in state.entries.values():
@@ -106,22 +124,17 @@ def _checked(encoded: bytes, level: int) -> Dumped:
                 f"its data type needs level {level_of(value)} (`dynamo cluster upgrade`)"
             )
         _check_value(value)
-    return Dumped(state, encoded, _plain_until_ms(values))
 
 
-def _plain_until_ms(values: Sequence[Value]) -> int:
-    value = values[0]
-    if len(values) > 1 or value.deleted or value.datatype_state:
-        return 0
-    return expiry.NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
+def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
+    if entries:
+        headers += "".join(text for entry in entries for text in entry)
+    if "\r" in headers or "\n" in headers:
+        raise CodecError("its metadata has a line break")
 
 
 def _check_value(value: Value) -> None:
-    headers = value.content_type + value.content_encoding
-    if value.meta or value.indexes:
-        headers += "".join(text for entry in (*value.meta, *value.indexes) for text in entry)
-    if "\r" in headers or "\n" in headers:
-        raise CodecError("its metadata has a line break")
+    _check_headers(value.content_type + value.content_encoding, (*value.meta, *value.indexes))
     for life in to_version(value).lives if value.datatype_state else ():
         try:
             life.value  # noqa: B018  as a read would compute it

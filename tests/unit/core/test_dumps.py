@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_book import PropertyBook
-from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.conflicts import visible_values
 from dynamo.core.dumps import frames
 from dynamo.core.dumps.buckets import entries_of, plan
@@ -121,6 +121,16 @@ def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
     with suppress(BadRequest):
         [dumped] = checked_states([KEY], [state], 2)
         dumped.restored(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
+
+
+def test_only_a_valid_state_passes_as_plain():
+    valid = holding(expires_at_ms=7)
+    for at, byte in product(range(len(valid)), (0, 1, 10, 0x7F, 0xC3)):
+        state = valid[:at] + bytes([byte]) + valid[at + 1 :]
+        with suppress(BadRequest):
+            if until_ms := checked_states([KEY], [state], 2)[0].plain_until_ms:
+                [(_, value)] = values_of(decode_siblings(state))
+                assert (value.expires_at_ms, value.deleted) == (until_ms, False)
 
 
 def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
