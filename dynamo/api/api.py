@@ -11,17 +11,16 @@ from typing import Final
 from dynamo.api.admin import Admin
 from dynamo.api.admission import BEAT_S, Admission
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.batches import Batches
 from dynamo.api.buckets import Buckets
-from dynamo.api.bulk import Bulk
 from dynamo.api.cluster import Cluster
 from dynamo.api.databases import Databases
 from dynamo.api.datatypes import Datatypes
 from dynamo.api.dumps import Dumps
+from dynamo.api.keys import Keys
 from dynamo.api.large_answers import LargeAnswers
-from dynamo.api.large_reads import LargeReads
 from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
+from dynamo.api.operations import Operations
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
@@ -39,8 +38,7 @@ class Api:
     Attributes:
         objects: reads and writes.
         datatypes: reads and updates of counters, sets, maps and the like.
-        batches: many of those at once.
-        bulk: reads and writes of many objects of one bucket.
+        operations: any number of those, as Redis has them.
         databases: the numbered databases of Redis clients.
         buckets: properties, types and lists.
         queries: finds keys by their names and terms.
@@ -82,8 +80,11 @@ class Api:
         self.random_bits = node.rng.getrandbits
         self.buckets = Buckets(node)
         self.queries = Queries(node, self.buckets)
-        large_reads = LargeReads()
-        self.objects = Objects(node, self.buckets, large_reads)
+        self.admission = Admission(
+            in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
+        )
+        keys = Keys(self.admission)
+        self.objects = Objects(node, self.buckets, keys)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.identified = node.request_log.identified
         self.cluster = Cluster(node)
@@ -95,16 +96,12 @@ class Api:
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
         node.statistics.add(self.logins.figures())
-        self.admission = Admission(
-            in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
-        )
         self.memory_bytes_max = max(
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
-        self.batches = Batches(self.objects, self.datatypes, self.admission)
-        self.bulk = Bulk(node, self.buckets, self.admission, large_reads)
-        self.databases = Databases(node, self.batches, self.answer_memory)
+        self.operations = Operations(self.objects, self.datatypes, keys, self.admission)
+        self.databases = Databases(node, self.operations, self.answer_memory)
         self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None
 

@@ -6,7 +6,8 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.batches import AT_ONCE_MAX, Batches, Job, failure_of
+from dynamo.api.keys import AT_ONCE_MAX
+from dynamo.api.operations import Operations, Step, failure_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
 from dynamo.core.ids import Bucket, Key
@@ -25,10 +26,10 @@ class Databases:
     """
 
     def __init__(
-        self, node: Node, batches: Batches, new_memory: Callable[[], AnswerMemory]
+        self, node: Node, operations: Operations, new_memory: Callable[[], AnswerMemory]
     ) -> None:
         self._node = node
-        self._batches = batches
+        self._operations = operations
         self._new_memory = new_memory
         self._timeout_s = node.config.request_timeout_s
         self._clock_s = asyncio.get_running_loop().time
@@ -108,9 +109,9 @@ class Databases:
         found = []
         for start in range(0, len(names), AT_ONCE_MAX):
             some = names[start : start + AT_ONCE_MAX]
-            jobs = [(Key(*database, name), [LOOK]) for name in some]
+            steps = [(Key(*database, name), [LOOK]) for name in some]
             try:
-                seen = await self._all(jobs, deadline_s, memory)
+                seen = await self._all(steps, deadline_s, memory)
             finally:
                 memory.release()
             kinds = [one.found and one.found.kind for one in seen]
@@ -129,8 +130,8 @@ class Databases:
             for database in databases:
                 async with aclosing(self._pages(database, deadline_s)) as pages:
                     async for page in pages:
-                        jobs = [(Key(*database, name), [Delete()]) for name in page]
-                        deleted += len(await self._all(jobs, deadline_s))
+                        steps = [(Key(*database, name), [Delete()]) for name in page]
+                        deleted += len(await self._all(steps, deadline_s))
         except DynamoError as error:
             if not deleted:
                 raise
@@ -155,10 +156,10 @@ class Databases:
         )
 
     async def _all(
-        self, jobs: Sequence[Job], deadline_s: float, memory: AnswerMemory | None = None
+        self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
-        """Run jobs of one operation each, and raise unless all succeed."""
-        done = await self._batches.run(jobs, deadline_s - self._clock_s(), memory)
-        if (failure := failure_of(jobs, done)) is not None:
+        """Run steps of one operation each, and raise unless all succeed."""
+        done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
+        if (failure := failure_of(steps, done)) is not None:
             raise failure
         return [one[0] for one in done if not isinstance(one, DynamoError)]

@@ -1,6 +1,8 @@
 """Reads and updates of data types. The arguments are those of `objects.py`, which deletes them."""
 
 from dataclasses import replace
+from itertools import repeat
+from operator import attrgetter
 from typing import NamedTuple
 
 from dynamo.api.buckets import Buckets
@@ -24,7 +26,10 @@ from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node
-from dynamo.node.requests.updates.client_update import Applied
+from dynamo.node.requests.coordinator import Applied
+from dynamo.node.requests.job import Job
+
+_RESULTS = attrgetter("results")
 
 
 class Found(NamedTuple):
@@ -80,9 +85,9 @@ class Datatypes:
         at_ms = None if content is None else content.expires_at_ms
         return Found(content, view.state.seen(), self._left_ms(at_ms), view.is_from_stand_ins)
 
-    async def update(
+    def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
-    ) -> list[Result]:
+    ) -> Job[list[Result]]:
         """Apply operations, and tell the result of each.
 
         One node orders all such updates of a key while it can be reached, so that two clients do
@@ -91,13 +96,11 @@ class Datatypes:
         """
         self._node.view.require_level(2, "a data type")
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
-        level = self._node.view.level
-        overwrites = all(_only_overwrites(operation, level) for operation in update.operations)
+        overwrites = all(map(_only_overwrites, update.operations, repeat(self._node.view.level)))
         is_ordered = not (overwrites and reads_all_writes(read, write))
-        applied = await self._node.coordinator.update(
+        return self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, is_ordered=is_ordered
-        )
-        return applied.results
+        ).showing(_RESULTS)
 
     async def change(
         self,

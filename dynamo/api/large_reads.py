@@ -7,11 +7,10 @@ of large values are remembered.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from dataclasses import replace
 from io import BytesIO
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec import structs
 
@@ -20,7 +19,10 @@ from dynamo.core.codec import decode_value, split_value
 from dynamo.core.ids import Dot, Key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Encoded, Siblings
-from dynamo.errors import Overloaded
+from dynamo.errors import DeadlineExceeded, Overloaded
+from dynamo.node.requests.job import Job
+
+_T = TypeVar("_T")
 
 VALUE_BYTES: Final = 2**20
 """A longer value is large."""
@@ -49,30 +51,24 @@ class LargeReads:
         if len(self._keys) > _KEYS_MAX:
             self._keys.popitem(last=False)
 
-    async def begin(self) -> None:
-        """Wait until fewer than `AT_ONCE_MAX` large values are being read. `end` must follow.
+    async def in_turn(self, read: Job[_T]) -> _T:
+        """Await a read once fewer than `AT_ONCE_MAX` large values are being read.
 
         Raises:
             Overloaded: not within `WAIT_S_MAX`.
         """
+        patient_s = asyncio.get_running_loop().time() + WAIT_S_MAX
         try:
-            async with asyncio.timeout(WAIT_S_MAX):
+            async with asyncio.timeout_at(min(patient_s, read.deadline_s)):
                 await self._turns.acquire()
         except TimeoutError:
+            if read.deadline_s < patient_s:
+                raise DeadlineExceeded(definite=True) from None
             raise Overloaded("too many large values are being read") from None
-
-    def end(self) -> None:
-        """A read that has begun is over."""
-        self._turns.release()
-
-    @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
-        """`begin` and `end`."""
-        await self.begin()
         try:
-            yield
+            return await read
         finally:
-            self.end()
+            self._turns.release()
 
 
 async def view_in_steps(

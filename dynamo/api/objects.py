@@ -9,28 +9,37 @@ Arguments that all requests have:
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
+
+from msgspec import structs
 
 from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
+from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
-from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_of, time_for, values_of
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key, encode_bucket
+from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.session_tokens import Session
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.siblings import Context
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.node import Node
-from dynamo.node.requests.reads.read import ReadReport
+from dynamo.node.requests.coordinator import Deleted as Deleted
+from dynamo.node.requests.pages import PAGE_KEYS_MAX
 from dynamo.node.requests.touching import touch
 from dynamo.node.requests.tracing import Trace as Trace
-from dynamo.node.stats import Counters
 
+_T = TypeVar("_T")
+
+_AHEAD_BYTES: Final = 2**22  # kept beyond the limit of an answer, as reads end in any order
 _ENTRY_BYTES: Final = 4  # about what the encoding of a value adds to each text
 
 Condition = Callable[[ObjectView], bool]
@@ -61,25 +70,29 @@ class Stored(NamedTuple):
 _STORED: Final = Stored()
 
 
-class Deleted(NamedTuple):
-    """The result of a delete.
+class Put(NamedTuple):
+    """One of many writes. Its `ttl_s`, if given, takes the place of the request's."""
 
-    Attributes:
-        was_there: False if no context was given and no value found; nothing is stored then.
-        is_from_stand_ins: no primary has answered that read.
-    """
+    key: bytes
+    value: Value
+    context: Context | None = None
+    ttl_s: float | None = None
 
-    was_there: bool
-    is_from_stand_ins: bool
+
+class Delete(NamedTuple):
+    """One of many deletes."""
+
+    key: bytes
+    context: Context | None = None
 
 
 class Objects:
-    """Requests for single objects.
+    """Requests for objects. Nothing happens until their results are awaited.
 
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: Buckets, large: LargeReads) -> None:
+    def __init__(self, node: Node, buckets: Buckets, keys: Keys) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
@@ -88,7 +101,8 @@ class Objects:
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
-        self._large = large
+        self._large = LargeReads()
+        self._keys = keys
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
@@ -104,69 +118,64 @@ class Objects:
         self._node.view.require_level(2, "a session token")
         return Session.of(tokens)
 
-    async def get(
+    def get(
         self,
         key: Key,
         asked: RequestOptions,
         timeout_s: float,
         trace: Trace | None = None,
         session: Session | None = None,
-        *,
-        is_counted: bool = True,
-    ) -> ObjectView:
-        """Read an object, and count it as a hit or a miss.
+    ) -> Work[ObjectView]:
+        """Read an object, and count it as a hit or a miss."""
+        return self.read(key, asked, timeout_s, self._counted, trace, session, self._in_steps)
+
+    def read(
+        self,
+        key: Key,
+        asked: RequestOptions,
+        timeout_s: float,
+        shown: Callable[[Job[Any]], _T],
+        trace: Trace | None = None,
+        session: Session | None = None,
+        shown_in_steps: Callable[[Job[Any]], Coroutine[Any, Any, _T]] | None = None,
+    ) -> Work[_T]:
+        """Read a key, for any result; see `Job`.
 
         Raises:
             Overloaded: too many large values are being read.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        quorum, report, large = properties.read_quorum(asked), ReadReport(), self._large
-        if has_turn := large.expects(key):
-            await large.begin()
-        try:
-            state = await self._coordinator.get(
-                key, quorum, timeout_s=timeout_s, trace=trace, report=report, session=session
-            )
-            conflicts, by_stand_ins = properties.conflicts, not report.primaries
-            if report.size_bytes <= VALUE_BYTES:
-                view = view_of(state, conflicts, self._sure_ms, by_stand_ins=by_stand_ins)
-            else:
-                view = await view_in_steps(state, conflicts, self._sure_ms, by_stand_ins)
-                if any(len(value.body) > VALUE_BYTES for _, value in view.values):
-                    large.note(key)
-        finally:
-            if has_turn:
-                large.end()
-        if is_counted:
-            count_read(self._counters, view)
+        job: Job[Any] = self._coordinator.get(
+            key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
+        )
+        job.conflicts, job.shown, job.shown_in_steps = properties.conflicts, shown, shown_in_steps
+        return self._large.in_turn(job) if self._large.expects(key) else job
+
+    def _counted(self, job: Job[Any], view: ObjectView | None = None) -> ObjectView:
+        if view is None:
+            view = view_of(job.state, job.conflicts, self._sure_ms, not job.primaries)
+        if job.size_bytes > VALUE_BYTES and any(len(v.body) > VALUE_BYTES for _, v in view.values):
+            self._large.note(job.key)
+        if view.exists:
+            self._counters.read_hits += 1
+        else:
+            self._counters.read_misses += 1
+            self._counters.read_expired += view.expired > 0
         return view
 
-    async def content(self, key: Key, timeout_s: float) -> Content | None:
-        """What a key holds as a data type. As `get`, but without the cost of a view and context."""
-        quorum = self._properties(key.bucket_type, key.bucket).read_quorum()
-        if self._large.expects(key):
-            try:
-                async with asyncio.timeout(timeout_s), self._large.turn():
-                    state = await self._coordinator.get(key, quorum, timeout_s=timeout_s)
-            except TimeoutError:  # the wait for the turn counts too
-                raise DeadlineExceeded(definite=True) from None
-        else:
-            state = await self._coordinator.get(key, quorum, timeout_s=timeout_s)
-        return self._content_of(key, state)
+    async def _in_steps(self, job: Job[Any]) -> ObjectView:
+        return self._counted(job, await self._uncounted(job))
 
-    async def contents(self, keys: Sequence[Key], until_s: float) -> dict[Key, Content | None]:
-        """`content` for those of up to 64 distinct keys that a page can read together."""
-        bucket = keys[0][:2]
-        keys = [key for key in keys if key[:2] == bucket and not self._large.expects(key)]
-        quorum = self._properties(*bucket).read_quorum()
-        states = await self._coordinator.get_page(keys, quorum, until_s)
-        return {key: self._content_of(key, state) for key, state in states.items()}
+    async def _uncounted(self, job: Job[Any]) -> ObjectView:
+        seen = job.state, job.conflicts, self._sure_ms, not job.primaries
+        return view_of(*seen) if job.size_bytes <= VALUE_BYTES else await view_in_steps(*seen)
 
-    def _content_of(self, key: Key, state: Siblings) -> Content | None:
-        values = values_of(state)
+    def content_in(self, job: Job[Any]) -> Content | None:
+        """What a `read` has found, as a data type. As `get`, without the cost of a view."""
+        values = values_of(job.state)
         content = content_of(values, time_for(values, self._sure_ms))
-        if values and len(values[0].body) > VALUE_BYTES:
-            self._large.note(key)
+        if job.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
+            self._large.note(job.key)
         if content is not None:
             self._counters.read_hits += 1
         else:
@@ -192,7 +201,9 @@ class Objects:
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
-        view = await self.get(key, asked, timeout_s, trace, session, is_counted=False)
+        view = await self.read(
+            key, asked, timeout_s, self._counted, trace, session, self._uncounted
+        )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -200,7 +211,7 @@ class Objects:
             raise ConditionFailed(view)
         return remaining_s
 
-    async def put(
+    def put(
         self,
         key: Key,
         value: Value,
@@ -211,7 +222,7 @@ class Objects:
         session: Session | None = None,
         *,
         return_object: bool = False,
-    ) -> Stored:
+    ) -> Job[Stored]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket.
@@ -222,12 +233,13 @@ class Objects:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(asked)
-        check_size(value, self._bytes_max)
+        if (size_bytes := value_bytes(value)) > self._bytes_max:
+            raise ObjectTooLarge(f"an object has at most {self._bytes_max} bytes, got {size_bytes}")
         if len(value.body) > VALUE_BYTES:
             self._large.note(key)
         if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
             value = replace(value, expires_at_ms=at_ms)
-        written = await self._coordinator.put(
+        job = self._coordinator.put(
             key,
             value,
             context,
@@ -238,10 +250,13 @@ class Objects:
             trace=trace,
             session=session,
         )
-        if return_object and written.state is not None:
-            view = view_of(written.state, properties.conflicts, self._cluster_ms)
-            return Stored(view, self._left_ms(at_ms))
-        return _STORED if at_ms is None else Stored(None, self._left_ms(at_ms))
+        if at_ms is None and not return_object:
+            return job.showing(_only_stored)
+        return job.showing(partial(self._stored, at_ms, return_object))
+
+    def _stored(self, at_ms: int | None, return_object: bool, job: Job[Any]) -> Stored:
+        view = view_of(job.state, job.conflicts, self._cluster_ms) if return_object else None
+        return Stored(view, self._left_ms(at_ms))
 
     async def touch(
         self,
@@ -279,7 +294,7 @@ class Objects:
     def _left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
 
-    async def delete(
+    def delete(
         self,
         key: Key,
         context: Context | None,
@@ -287,35 +302,85 @@ class Objects:
         timeout_s: float,
         trace: Trace | None = None,
         session: Session | None = None,
-    ) -> Deleted:
+    ) -> Work[Deleted]:
         """Delete what `context` covers, or without it what a read finds."""
-        properties, report = self._properties(key.bucket_type, key.bucket), ReadReport()
-        was_there = await self._coordinator.delete(
-            key,
-            context,
-            *properties.delete_quorums(asked),
-            properties.conflicts,
-            timeout_s=timeout_s,
-            trace=trace,
-            report=report,
-            session=session,
+        properties = self._properties(key.bucket_type, key.bucket)
+        terms = *properties.delete_quorums(asked), properties.conflicts
+        return self._coordinator.delete(
+            key, context, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
-        return Deleted(was_there, not (was_there or report.primaries))
+
+    # -- many keys of one bucket; what is wrong for all is raised before any is touched ----------
+
+    async def get_many(
+        self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
+    ) -> list[ObjectView | DynamoError]:
+        """Read objects. Those whose values no longer fit into `BYTES_MAX` fail."""
+        self._checked(bucket).read_quorum(asked)
+        left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
+
+        def take(size_bytes: int, beyond_bytes: int = 0) -> None:
+            nonlocal left_bytes
+            if (left_bytes := left_bytes - size_bytes) < -beyond_bytes:
+                raise ObjectTooLarge(
+                    f"an answer holds {BYTES_MAX} bytes of values: ask for this key again, or alone"
+                )
+
+        def shown(job: Job[Any]) -> ObjectView:
+            take(sizes_bytes.setdefault(job.key.key, job.size_bytes), _AHEAD_BYTES)
+            return self._counted(job)
+
+        def get(at: int, left_s: float) -> Work[ObjectView]:
+            take(0)
+            return self.read(Key(*bucket, names[at]), asked, left_s, shown)
+
+        views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
+        left_bytes = (
+            BYTES_MAX  # again, in the order of the keys, and for each time that one is named
+        )
+        for at, name in enumerate(names):
+            try:
+                if not isinstance(views[at], DynamoError):
+                    take(sizes_bytes[name])
+            except ObjectTooLarge as error:
+                views[at] = error.with_traceback(None)
+        return views
+
+    async def put_many(
+        self, bucket: Bucket, puts: Sequence[Put], asked: RequestOptions, timeout_s: float
+    ) -> list[Stored | DynamoError]:
+        """Store values, each of which replaces what its context covers."""
+        self._checked(bucket).write_quorum(asked)
+
+        def put(at: int, left_s: float) -> Work[Stored]:
+            name, value, context, ttl_s = puts[at]
+            if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
+                raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+            own = asked if ttl_s is None else structs.replace(asked, ttl_s=ttl_s)
+            return self.put(Key(*bucket, name), value, context, own, left_s)
+
+        names = [one.key for one in puts]
+        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=PAGE_KEYS_MAX)
+
+    async def delete_many(
+        self, bucket: Bucket, deletes: Sequence[Delete], asked: RequestOptions, timeout_s: float
+    ) -> list[Deleted | DynamoError]:
+        """Delete what each context covers, or without one what a read finds."""
+        self._checked(bucket).delete_quorums(asked)
+
+        def delete(at: int, left_s: float) -> Work[Deleted]:
+            return self.delete(Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s)
+
+        return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)
+
+    def _checked(self, bucket: Bucket) -> Properties:
+        properties = self._properties(*bucket)
+        encode_bucket(bucket)  # checks the length of its name
+        return properties
 
 
-def count_read(counters: Counters, view: ObjectView) -> None:
-    """Count the read of a client as a hit or a miss."""
-    if view.exists:
-        counters.read_hits += 1
-    else:
-        counters.read_misses += 1
-        counters.read_expired += view.expired > 0
-
-
-def check_size(value: Value, bytes_max: int) -> None:
-    """Raise `ObjectTooLarge` if a value with its metadata exceeds `bytes_max`."""
-    if (size_bytes := value_bytes(value)) > bytes_max:
-        raise ObjectTooLarge(f"an object has at most {bytes_max} bytes, got {size_bytes}")
+def _only_stored(_job: Job[Any]) -> Stored:
+    return _STORED
 
 
 def value_bytes(value: Value) -> int:

@@ -49,7 +49,6 @@ def view_of(
     state: Siblings,
     conflicts: Conflicts,
     cluster_ms: Callable[[], int],
-    *,
     by_stand_ins: bool = False,
 ) -> ObjectView:
     """The object with this state now, in a bucket that resolves conflicts in this way."""

@@ -1,11 +1,11 @@
 """What happens to every request: admission, handler, errors, limits.
 
-A connection reads a `Request`, calls `Dispatcher.admit`, awaits `Dispatcher.answer`, and sends what
-that returns.
+A connection reads a `Request`, calls `admit` and `handle`, awaits `answer`, and sends what that
+returns. If the request is one job, it begins that instead, and calls `answer_now` at its end.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from dynamo.api.api import Api
@@ -17,12 +17,16 @@ from dynamo.http.failures import WRITING, failed, reply_to, without_challenge
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.negotiation import takes_gzip
 from dynamo.http.paths import is_data_path
+from dynamo.http.pending import Pending
 from dynamo.http.render import http_date
-from dynamo.http.reply import Reply, Stream, text
+from dynamo.http.reply import Reply, Stream, at_once, text
 from dynamo.http.request import Headers, Request
 from dynamo.http.router import Router
 
 log = logging.getLogger(__name__)
+
+AT_ONCE_BYTES_MAX = 16 * 1024
+"""An answer of this size does not fill an empty buffer, so nobody has to wait until it is sent."""
 
 OnSent = Callable[[], None]
 """Called once an answer is sent, or never will be."""
@@ -98,20 +102,43 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    async def answer(self, request: Request) -> tuple[Reply | Stream, OnSent | None]:
-        """Answer a request that was admitted.
+    def handle(self, request: Request) -> Awaitable[Reply | Stream]:
+        """Call the handler of a request that was admitted."""
+        try:
+            return self._router.reply(request)
+        except Exception as error:
+            return at_once(self._failed(request, error))
 
-        Returns:
-            The answer, and what to call once it is sent.
-        """
+    def answer_now(self, request: Request, ended: Pending) -> Reply | Awaitable[Reply]:
+        """The answer to a job that has ended, if it is a small one; else what `answer` takes."""
+        job = ended.job
+        if job.size_bytes > AT_ONCE_BYTES_MAX or job.return_state:
+            return ended
+        try:
+            reply = ended.render(job.result())
+        except Exception as error:
+            reply = self._failed(request, error)
+        if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
+            return at_once(reply)
+        self.admission.end()
+        return reply
+
+    def _failed(self, request: Request, error: Exception) -> Reply:
+        reply = self.error_reply(error, request.method)
+        error.__traceback__ = None  # its frames hold the value, and the future of the error
+        is_script = reply.status == 401 and request.headers.get("X-Requested-With")
+        return without_challenge(reply) if is_script else reply
+
+    async def answer(
+        self, request: Request, handled: Awaitable[Reply | Stream]
+    ) -> tuple[Reply | Stream, OnSent | None]:
+        """The answer that `handle` has promised, and what to call once it is sent."""
         try:
             try:
-                reply = await self._router.reply(request)
+                reply = await handled
             except Exception as error:
-                reply = self.error_reply(error, request.method)
-                error.__traceback__ = None  # its frames hold the value, and the future of the error
-                if reply.status == 401 and request.headers.get("X-Requested-With"):
-                    reply = without_challenge(reply)
+                reply = self._failed(request, error)
+            del handled  # it may hold the value
             if (
                 type(reply) is Reply
                 and (size := len(reply.body)) > LARGE_BYTES
@@ -202,7 +229,7 @@ class Dispatcher:
     # -- admission -------------------------------------------------------------------------------
 
     def admit(self, request: Request) -> Reply | None:
-        """Refuse a request; or return None, and then `answer` or `admission.end` must follow."""
+        """Refuse a request; or return None, and then `admission.end` must follow in the end."""
         admission = self.admission
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
             return self.refuse(request.method)

@@ -62,8 +62,8 @@ from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.searching import Searching
-from dynamo.node.requests.writes.forwarded import ForwardedWrites
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
@@ -207,9 +207,7 @@ class Assembly(ABC):
         self._joining = self._make_joining()
         self._searching = self._make_searching()
         self.coordinator = self._make_coordinator()
-        self.forwarded = ForwardedWrites(
-            self.view.me, self.coordinator.forwarded, self._tasks, is_serving=lambda: self.serving
-        )
+        self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(
             self.view, self.replica, self._send, self._loop.time, self.stopwatch_s
         )
@@ -239,6 +237,7 @@ class Assembly(ABC):
             self.upgrade,
             self._searching,
             self.forwarded,
+            self.coordinator.pages,
             self.request_log,
             self.listing,
             *self._make_indexes(level_lock),
@@ -440,6 +439,10 @@ class Assembly(ABC):
         )
         env = Environment(
             me=self.view.me,
+            view=self.view,
+            time=self.time,
+            replica=self.replica,
+            epochs=self._epochs,
             send=batches.send,
             counters=self.stats.counters,
             stopwatch_s=self.stopwatch_s,
@@ -447,20 +450,16 @@ class Assembly(ABC):
             replica_timeout_s=self.config.replica_timeout_s,
             stragglers_s_max=self.cluster.stragglers_s_max,
             read_repair=self.config.read_repair,
+            state_bytes_max=self.config.siblings_bytes_max,
         )
         return Coordinator(
             env,
-            self.view,
-            self.time,
             self._versions,
-            self.replica,
             WholeContexts(self.view.me, self.stores.known, self._send),
             self._searching,
-            self._epochs,
-            self.stats,
-            self.maintenance.pacer,
+            Observers(self.stats, self.maintenance.pacer, self._loop.time, self.stopwatch_s),
             self.wall_ms,
-            state_bytes_max=self.config.siblings_bytes_max,
+            is_serving=lambda: self.serving,
         )
 
     def _make_listing(self) -> Listing:

@@ -227,6 +227,7 @@ class Node(Assembly):
     async def stop(self) -> None:
         """End all jobs and connections, then wait for pending commits."""
         await self._tasks.close()
+        await self.coordinator.pages.close()
         await self.links.close()
         await self.stores.hints.close()
         await self._engine.close()

@@ -68,6 +68,8 @@ class Connection(asyncio.Protocol):
         self._woken: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0
+        self._is_idle = False  # the task waits for the next command, and for nothing else
+        self._has_job = self._is_wake_due = self._is_broken = False
         self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
 
     # -- what the transport and the server tell --------------------------------------------------
@@ -95,7 +97,28 @@ class Connection(asyncio.Protocol):
         if (session := self._session) is not None:
             session.feed(data)
             self._regulate(session)
+            if self._is_idle and not (self._counted_bytes or self._clients.is_stopped):
+                self._is_idle, self._has_job = False, session.begin(self._on_done)
+                if self._has_job and not session.has_input:
+                    return
             self._wake()
+
+    def _on_done(self, _job: object) -> None:
+        """A command that came alone has ended. Its reply is mostly sent without the task."""
+        session, self._has_job = self._session, False
+        assert session is not None, "otherwise the job is cancelled"
+        try:
+            reply = session.end(may_send=not self._transport.get_write_buffer_size())
+        except Exception:
+            log.exception("a Redis command failed")
+            reply, self._is_broken = _BROKEN, True
+        if reply is not None:
+            self._totals.commands += 1
+            self._send(reply)
+        if reply is None or self._is_wake_due or self._is_broken:
+            self._wake()
+        else:
+            self._is_idle = True
 
     def eof_received(self) -> bool:
         self._has_ended = True
@@ -129,7 +152,8 @@ class Connection(asyncio.Protocol):
 
     def push(self, message: Reply) -> None:
         """Send what no command has asked for; dropped unless all replies are out."""
-        if self._woken is not None and not (self._woken.done() or self._is_blocked):
+        is_waiting = self._woken is not None and not self._woken.done()
+        if is_waiting and not (self._has_job or self._is_blocked):
             self._send(b"".join(chain.from_iterable(encode(message, self.client.protocol))))
 
     def abort(self) -> None:
@@ -143,9 +167,11 @@ class Connection(asyncio.Protocol):
     async def _serve(self, session: Session, client: Client) -> None:
         self._totals.open += 1
         try:
-            while not (client.is_leaving or self._is_over_limit or self._transport.is_closing()):
+            while not (self._is_broken or self._transport.is_closing()):
                 session.is_stopping = self._clients.is_stopped
-                if session.has_input:
+                if not session.is_begun and (client.is_leaving or self._is_over_limit):
+                    break
+                if session.is_begun or session.has_input:
                     await self._answer(session)
                     client.memory.release()
                 elif self._has_ended or session.is_stopping:
@@ -159,6 +185,7 @@ class Connection(asyncio.Protocol):
             self._send(_BROKEN)
         finally:
             self._totals.open -= 1
+            session.end(may_send=False)
             client.memory.release()
             self._count(0)
             self._session = None
@@ -191,10 +218,12 @@ class Connection(asyncio.Protocol):
         elif self._timer is None:
             self._set_timer(STALL_S_MAX)
         self._woken = self._loop.create_future()
+        self._is_idle = self._timer is None and not session.is_begun
         await self._woken
 
     def _wake(self) -> None:
-        if self._woken is not None and not self._woken.done():
+        self._is_idle, self._is_wake_due = False, self._has_job
+        if not self._has_job and self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
 
     def _send(self, data: bytes | bytearray) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from dynamo.api.batches import Done, Job, failure_of, is_read
+from dynamo.api.operations import Done, Step, failure_of, is_read
 from dynamo.core.commands.command import Plan
 from dynamo.core.commands.replies import Failure, Lazy, Reply
 from dynamo.core.datatypes.operations import Operation, Outcome
@@ -14,17 +14,12 @@ from dynamo.resp.failures import reply_to
 
 async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
     """The reply to each plan, rendered when it is taken. Its steps for one key are one update."""
-    if len(plans) == len(plans[0].steps) == 1:  # most batches
-        ((key, operation),) = plans[0].steps
-        job = key, (operation,)
-        done = await client.api.batches.run((job,), TIMEOUT_S, client.memory)
-        return [_reply(client, plans[0], (job,), done)]
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
-    done = await client.api.batches.run(jobs, TIMEOUT_S, client.memory) if jobs else []
+    done = await client.api.operations.run(jobs, TIMEOUT_S, client.memory) if jobs else []
     rest = iter(done)
     return (
-        _reply(client, plan, some, [next(rest) for _ in some])
+        reply_of(client, plan, some, [next(rest) for _ in some])
         for plan, some in zip(plans, of_plans, strict=True)
     )
 
@@ -55,14 +50,15 @@ def failure(client: Client, error: Failure | DynamoError) -> Failure:
     return reply_to(error)
 
 
-def _jobs(plan: Plan) -> list[Job]:
+def _jobs(plan: Plan) -> list[Step]:
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
     return list(by_key.items())
 
 
-def _reply(client: Client, plan: Plan, jobs: Sequence[Job], done: Sequence[Done]) -> Reply:
+def reply_of(client: Client, plan: Plan, jobs: Sequence[Step], done: Sequence[Done]) -> Reply:
+    """The reply to a plan whose jobs have ended so."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := failure_of(jobs, done)) is not None:

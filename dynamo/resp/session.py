@@ -8,18 +8,20 @@ Clients send SELECT or MULTI, and go on without looking at the reply. So the rat
 keys, and if such a command must be refused for load anyway, the connection ends with it.
 """
 
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from dynamo.api.databases import DATABASES
+from dynamo.api.keys import Job
 from dynamo.core.commands.command import Plan, Words, ready
-from dynamo.core.commands.replies import OK, Failure, Reply, Status, unsupported
+from dynamo.core.commands.replies import OK, Failure, Reply, Status, short, unsupported
+from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.commands import subscriptions
-from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
 
@@ -72,7 +74,17 @@ class Session:
         self._limits = Limits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: _Transaction | None = None
         self._put_back: Words | None = None  # has to wait for the batch before it
+        self._operations = client.api.operations
+        self._batch: list[Plan] = []
         self._batch_bytes = 0
+        self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None  # ends it
+        self._job: Job[Sequence[Outcome]] | None = None
+        self._replies: list[Reply] | None = None  # if it has been run
+
+    @property
+    def is_begun(self) -> bool:
+        """Whether commands were taken from the input, and are not answered."""
+        return bool(self._batch or self._waiting)
 
     @property
     def has_input(self) -> bool:
@@ -95,43 +107,95 @@ class Session:
         """Whether the client has to log in, and has not."""
         return self._logins.is_required and self._client.credentials is None
 
+    def begin(self, on_done: Callable[[object], None]) -> bool:
+        """Begin the next batch without a task if it is one operation; then `end` must follow.
+
+        Otherwise `answer` has to.
+        """
+        client, batch = self._client, self._batch
+        self._collect()
+        if len(batch) == 1 == len(batch[0].steps) and not (self._waiting or client.pace.is_due):
+            key, operation = batch[0].steps[0]
+            self._job = self._operations.begin(key, operation, TIMEOUT_S, client.memory, on_done)
+        return self._job is not None
+
+    def end(self, *, may_send: bool) -> bytes | None:
+        """The reply to what was begun, if it is a short one. Otherwise `answer` has to follow."""
+        client, job, self._job = self._client, self._job, None
+        if job is None:
+            return None
+        plan, done = self._batch[0], self._operations.end(job)
+        if isinstance(done, DynamoError):
+            ((key, operation),) = plan.steps
+            reply = plans.reply_of(client, plan, [(key, [operation])], [done])
+        else:
+            reply = plan.render(done)
+        if client.is_leaving or not may_send or (data := short(reply, client.protocol)) is None:
+            self._replies = [reply]
+            return None
+        client.memory.release()
+        self._batch.clear()
+        self._batch_bytes = 0
+        return data
+
     async def answer(self) -> bytearray:
         """Run the next batch of commands. Returns their replies, which `Client.memory` holds."""
-        client, batch = self._client, list[Plan]()
+        client, batch = self._client, self._batch
+        if not self.is_begun:
+            self._collect()
+        replies, self._replies = self._replies, None
+        if self._waiting is not None:
+            (command, words, check), self._waiting = self._waiting, None
+            try:
+                if check is not None:
+                    await check
+                if command.run is None or self._transaction is not None:
+                    self._add(command, words)
+                else:
+                    replies = [await self._run_alone(command, words)]
+                    batch.append(ready(replies[0]))
+            except (Failure, DynamoError) as error:
+                self._refuse(command, error)
+        await client.pace.pause()
+        encoded = await output.encoded(client, batch, replies or await plans.run(client, batch))
+        self.commands += len(batch)
+        batch.clear()
+        self._batch_bytes = 0
+        return encoded
+
+    def _collect(self) -> None:
+        """Plan the commands that have arrived, up to one that has to be waited for."""
+        client = self._client
         for _ in range(BATCH_MAX):
             command = None
             try:
                 if (words := self._next()) is None:
-                    break
+                    return
                 if not words:
                     continue
                 command = find(words)
-                if command.run is not None and batch:
+                if command.run is not None and self._batch:
                     self._put_back = words
-                    break
-                if check := self._check(command, words):
-                    await check
-                if command.run is not None and self._transaction is None:
-                    return await self._answer_alone(command, words)
-                plan = self._plan(command, words)
-                self._count(len(plan.steps))
-                batch.append(plan)
+                    return
+                if (check := self._check(command, words)) or command.run is not None:
+                    self._waiting = command, words, check
+                    return
+                self._add(command, words)
             except (Failure, DynamoError) as error:
-                batch.append(ready(plans.failure(client, error)))
-                self._abort(command)
-                if command and command.changes_connection and isinstance(error, _FOR_LOAD):
-                    client.is_leaving = True
-            if client.is_leaving or client.pace.is_due or not self._parser.has_input:
-                break
-        if client.pace.is_due:
-            await client.pace.pause()
-        return await self._encoded(batch, await plans.run(client, batch) if batch else ())
+                self._refuse(command, error)
+            if not self._parser.has_input or client.is_leaving or client.pace.is_due:
+                return
 
-    async def _encoded(self, batch: Sequence[Plan], replies: Iterable[Reply]) -> bytearray:
-        encoded = await output.encoded(self._client, batch, replies)
-        self.commands += len(batch)
-        self._batch_bytes = 0
-        return encoded
+    def _add(self, command: Command, words: Words) -> None:
+        plan = self._plan(command, words)
+        self._count(len(plan.steps))
+        self._batch.append(plan)
+
+    def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:
+        self._batch.append(ready(plans.failure(self._client, error)))
+        self._abort(command)
+        if command and command.changes_connection and isinstance(error, _FOR_LOAD):
+            self._client.is_leaving = True
 
     def _next(self) -> Words | None:
         if (words := self._put_back) is not None:
@@ -175,15 +239,14 @@ class Session:
         if self._checks_logins:
             self._logins.count(self._client.credentials, self._client.origin, keys)
 
-    async def _answer_alone(self, command: Command, words: Words) -> bytearray:
+    async def _run_alone(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
         self._count(1 if command.needs else 0)
         try:
-            reply = await command.run(self._client, words)
+            return await command.run(self._client, words)
         except DynamoError as error:
             error.definite |= Permission.DELETE not in (command.needs or ())  # it only reads
             raise
-        return await self._encoded([ready(reply)], [reply])
 
     # -- MULTI -----------------------------------------------------------------------------------
 

@@ -82,6 +82,11 @@ class Fetcher:
         self._reading: dict[bytes, list[_Fetch]] = {}  # by place
 
     @property
+    def is_cold(self) -> bool:
+        """Whether small objects should be fetched too."""
+        return self._engine.is_cold
+
+    @property
     def is_needed(self) -> bool:
         """Whether `would_wait` may be true for any key."""
         return self._engine.is_cold or self._large.exist
@@ -125,10 +130,12 @@ class Fetcher:
         self.fetch(keys, until_s, partial(_resolve, ended), indexed=True)
         return await ended
 
-    async def for_page(self, keys: Iterable[bytes], until_s: float) -> None:
-        """Fetch the small objects of a page if the store is cold. Large ones are for no page."""
-        if self._engine.is_cold:
-            await self.fetched([key for key in keys if key not in self._large], until_s)
+    def for_page(
+        self, keys: Iterable[bytes], until_s: float, then: Callable[[], None], *, indexed: bool
+    ) -> None:
+        """Fetch the small objects of a page, up to a deadline. Large ones are for no page."""
+        small = [key for key in keys if key not in self._large]
+        self.fetch(small, until_s, lambda _is_in_time: then(), indexed=indexed)
 
     async def record_at(self, place: bytes) -> _Found:
         """Key and state of the record at a place; None if it is missing, damaged or unreadable."""

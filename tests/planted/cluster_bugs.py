@@ -13,7 +13,6 @@ from typing import Any, Final
 from zlib import crc32
 
 from dynamo.core import conflicts
-from dynamo.core.codec import decode_siblings
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
 from dynamo.core.tally import ReadTally, Verdict
@@ -22,9 +21,9 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads.latencies import Latencies
-from dynamo.node.requests.writes.forwarding import Written
+from dynamo.node.requests.writes import write_pages
+from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.write import Write
-from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING
@@ -70,7 +69,10 @@ def counts_its_own_vote_twice() -> Iterator[None]:
 
         return on_reply
 
-    with replaced(Write, "on_reply", wrong):
+    def wrong_add(right: Wrong) -> Wrong:
+        return lambda it, job, route, needed, size: right(it, job, route, max(needed - 1, 1), size)
+
+    with replaced(Write, "on_reply", wrong), replaced(write_pages._Sent, "add", wrong_add):
         yield
 
 
@@ -96,18 +98,21 @@ def drops_every_500th_write() -> Iterator[None]:
     count = 0
 
     def wrong(right: Wrong) -> Wrong:
-        async def coordinate(it: Writer, put: Any, slots: Any) -> Written:
+        def begin(it: write_pages.WritePages, jobs: list[Any]) -> None:
             nonlocal count
-            count += 1
-            if count % EVERY:
-                return await right(it, put, slots)
-            state = it._versions.detached(put, lambda encoded: None)
-            it._versions.forget(put.key)
-            return Written(put.quorum.needed, decode_siblings(state) if put.return_state else None)
+            for job in [job for job in jobs if isinstance(job.change, Store)]:
+                count += 1
+                if not count % EVERY:
+                    job.written = it._versions.detached(job.change, lambda encoded: None)
+                    it._versions.forget(job.encoded)
+                    job.acks = job.write.needed
+                    jobs.remove(job)
+                    it.accept([job])
+            right(it, jobs)
 
-        return coordinate
+        return begin
 
-    with replaced(Writer, "_coordinate", wrong):
+    with replaced(write_pages.WritePages, "begin", wrong):
         yield
 
 

@@ -9,7 +9,7 @@ from dynamo.core.siblings import Siblings
 from dynamo.node.calls import DONE
 from dynamo.node.coverage.scans import Coverage
 from dynamo.node.replica.batches import BatchAnswers
-from dynamo.node.requests.reads.hedged_read import HedgedRead
+from dynamo.node.requests.reads.read_pages import ReadPages
 from dynamo.node.sync.orphans import Orphans
 from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
@@ -80,15 +80,12 @@ def hedge_answers_with_what_it_has():
     """If the other replica is later than usual, the one object at hand is the answer."""
 
     def wrong(right):
-        def hedge(read):
-            source = read._choice.source
-            if read._of_all is None and source in read._answers and not read.done.done():
-                read.done.set_result(decode_siblings(read._answers[source][0]))
-            right(read)
+        def hedge(pages, key, *rest):
+            pages.decided([key]) if key.state is not None else right(pages, key, *rest)
 
         return hedge
 
-    return replaced(HedgedRead, "hedge", wrong)
+    return replaced(ReadPages, "hedge", wrong)
 
 
 def batch_hides_failed_writes():

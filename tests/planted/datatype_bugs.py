@@ -9,7 +9,7 @@ from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.siblings import EMPTY
-from dynamo.node.requests.updates.updater import Updater
+from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
 
 
@@ -160,10 +160,14 @@ def the_latest_claim_wins() -> Iterator[None]:
 def updates_without_reading() -> Iterator[None]:
     """The coordinator of an update goes by its own copy."""
 
-    async def read_before(updater, request, until_s):
-        return EMPTY
+    def wrong(right):
+        def after(env, job, *rest):
+            job.state = EMPTY
+            return right(env, job, *rest)
 
-    with replaced(Updater, "_read_before", lambda _: read_before):
+        return after
+
+    with replaced(updater, "apply", wrong):
         yield
 
 
@@ -171,8 +175,8 @@ def updates_without_reading() -> Iterator[None]:
 def claims_without_a_second_read() -> Iterator[None]:
     """An operation with one winner is acknowledged as soon as a majority has its write."""
 
-    async def confirm(updater, request, won, actor):
+    async def confirm(*_):
         return None
 
-    with replaced(Updater, "_confirm", lambda _: confirm):
+    with replaced(updater, "confirm", lambda _: confirm):
         yield

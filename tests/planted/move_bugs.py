@@ -69,8 +69,8 @@ def the_stage_is_not_on_disk():
 
 def a_refused_write_keeps_its_answers():
     def wrong(right):
-        def attempt(pages, paged):
-            before, anew = paged.write, right(pages, paged)
+        def attempt(pages, job, route):
+            before, anew = job.writing, right(pages, job, route)
             for node in before._tally.good if before else ():
                 anew._tally.asked(f"earlier {node}", None)
                 anew._tally.succeeded(f"earlier {node}")
@@ -78,7 +78,7 @@ def a_refused_write_keeps_its_answers():
 
         return attempt
 
-    return replaced(WritePages, "_attempt", wrong)
+    return replaced(WritePages, "attempt", wrong)
 
 
 def a_stand_in_replaces_a_refusal():

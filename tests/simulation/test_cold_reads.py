@@ -75,11 +75,13 @@ def test_the_keys_of_a_page_are_read_side_by_side():
         await world.start_all()
         on_loop, began_s = watched(world), world.loop.time()
         keys = [key_of(f"k{number}") for number in range(50)]
-        writes = [(key, Value(body=b"x"), None) for key in keys]
 
         async def write_and_read(node):
-            await node.coordinator.put_many(writes, WRITE, Conflicts.SIBLINGS, timeout_s=10)
-            return await node.coordinator.get_many(keys, READ, timeout_s=10, bytes_max=2**20)
+            at, value = node.coordinator, Value(body=b"x")
+            await asyncio.gather(
+                *(at.put(key, value, None, WRITE, Conflicts.SIBLINGS, timeout_s=10) for key in keys)
+            )
+            return await asyncio.gather(*(at.get(key, READ, timeout_s=10) for key in keys))
 
         found = await world.call("n1", write_and_read)
         assert [seen_in(state).values for state in found] == [{"x"}] * len(keys)

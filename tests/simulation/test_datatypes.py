@@ -14,7 +14,6 @@ from dynamo.core.datatypes.operations import Add, Delete, Increment, Remove, Set
 from dynamo.core.ids import Bucket
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
-from dynamo.node.requests.updates.updater import Updater
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
@@ -192,16 +191,15 @@ def test_what_was_read_too_long_ago_is_not_written():
     """Its values may have been deleted and collected since."""
 
     def slow(right):
-        async def read_before(updater, request, until_s):
-            found = await right(updater, request, until_s)
-            await asyncio.sleep(1.5)
-            return found
+        def were_read(jobs):
+            asyncio.get_running_loop().call_later(1.5, right, jobs)
 
-        return read_before
+        return were_read
 
     async def scenario(world):
         await world.start_all()
-        with replaced(Updater, "_read_before", slow), pytest.raises(DeadlineExceeded):
+        reads = world.node("n1").coordinator.pages._reads
+        with replaced(reads, "_were_read", slow), pytest.raises(DeadlineExceeded):
             await update(world, "n1", KEY, *TWO, PLUS_ONE)
         assert not holders(world, KEY)
 

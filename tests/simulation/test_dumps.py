@@ -23,7 +23,7 @@ from dynamo.node.coverage import dumping, scans
 from dynamo.storage.engine import Table
 from dynamo.storage.records import partition_prefix, place_of
 from tests.search import sized
-from tests.simulation.support.asking import delete, get, key_of, put, seen_in
+from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reshaping import changed
@@ -390,7 +390,7 @@ def test_data_types_come_back_whole_and_count_nothing_twice():
 
     async def shown(world):
         contents = [
-            await world.ask("n3", lambda api, key=key: api.objects.content(key, 5))
+            await world.ask("n3", lambda api, key=key: content(api, key))
             for key in (counter, members)
         ]
         return [content and content.value for content in contents]

@@ -171,7 +171,8 @@ def test_reads_and_writes_at_work_are_told() -> None:
         await world.start_all()
         node = world.node("n1")
         writing = asyncio.create_task(_write(node))
-        await asyncio.sleep(0)
+        for _ in range(2):  # its page begins at the end of the turn
+            await asyncio.sleep(0)
         assert _stats(node)["node_put_fsm_active"] == 1
         await writing
         with pytest.raises(BadRequest):

@@ -37,9 +37,10 @@ async def put(world, at, name, context=None):
 
 
 async def delete(world, at, context=None):
-    return await world.call(
+    done = await world.call(
         at, lambda node: node.coordinator.delete(KEY, context, R2, STRICT, POLICY, timeout_s=10.0)
     )
+    return done.was_there
 
 
 def names(state):

@@ -91,6 +91,7 @@ def left_after_a_write_where_much_was_missed(seed: int) -> set[str]:
         (_, _, behind), context = await miss_much(world)
         assert await values(world, behind) == {"old"}
         await put(world, behind, KEY, "new", ONE, context=context)
+        await asyncio.sleep(0.1)  # another replica may have been the first to store it
         return await values(world, behind)
 
     with heads_from_the_third_actor():

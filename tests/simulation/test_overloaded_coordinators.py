@@ -5,7 +5,6 @@ import pytest
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import Overloaded
-from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.storage.engine import OnCommit
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries
@@ -26,7 +25,7 @@ def outsider(world: World) -> NodeId:
 def overload(world: World, name: NodeId, asked: list[NodeId]) -> None:
     """Let a node refuse to coordinate from its own copy, and note that it was asked to."""
 
-    def refuse(put: ClientWrite, on_stored: OnCommit) -> bytes | None:
+    def refuse(writes: object, on_stored: OnCommit) -> bytes | None:
         asked.append(name)
         raise Overloaded(f"{name} has too much to do")
 

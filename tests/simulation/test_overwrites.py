@@ -9,6 +9,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Increment, SetText, Update
 from dynamo.core.ids import Key
+from tests.simulation.support.asking import content
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options
 
@@ -42,7 +43,7 @@ def test_after_concurrent_sets_all_nodes_show_the_same_one():
         for turn in range(5):
             texts = [b"%d.%d" % (turn, at) for at in range(6)]
             await asyncio.gather(*map(apply, apis * 2, map(SetText, texts)))
-            (shown,) = {(await api.objects.content(KEY, 4.0)).value for api in apis}
+            (shown,) = {(await content(api, KEY)).value for api in apis}
             assert shown in texts
 
     in_world(1, THREE, scenario)

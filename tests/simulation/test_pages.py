@@ -5,9 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from dynamo.api import objects
+from dynamo.api.objects import Put
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Increment, Update
-from dynamo.core.ids import encode_key
+from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
@@ -18,6 +21,7 @@ from tests.simulation.support.world import Options
 
 pytestmark = pytest.mark.simulation
 
+BUCKET = Bucket(*key_of("k")[:2])
 KEYS = [key_of(f"k{number}") for number in range(70)]
 W2, W3, R2 = WriteQuorum(n=3, w=2), WriteQuorum(n=3, w=3), ReadQuorum(n=3, r=2)
 TOMBSTONE = Value(body=b"", content_type="", deleted=True)
@@ -25,25 +29,21 @@ TOMBSTONE = Value(body=b"", content_type="", deleted=True)
 
 def cluster(nodes, **settings):
     settings = replace(Options().settings, anti_entropy=False, **settings)
-    return Options(nodes=nodes, settings=settings)
+    keeps_siblings = replace(Options().cluster, bucket_defaults={"allow_mult": True})
+    return Options(nodes=nodes, settings=settings, cluster=keeps_siblings)
 
 
 async def put_many(world, keys, quorum, text=None, timeout_s=10.0):
-    writes = [(key, Value(body=text or key.key), None) for key in keys]
-    return await world.call(
-        "n1",
-        lambda node: node.coordinator.put_many(
-            writes, quorum, Conflicts.SIBLINGS, timeout_s=timeout_s
-        ),
-    )
+    puts = [Put(key.key, Value(body=text or key.key)) for key in keys]
+    asked = RequestOptions(w=quorum.w)
+    done = await world.ask("n1", lambda api: api.objects.put_many(BUCKET, puts, asked, timeout_s))
+    return [one if isinstance(one, Exception) else None for one in done]
 
 
-async def get_many(world, keys, quorum=R2, bytes_max=2**20):
-    found = await world.call(
-        "n1",
-        lambda node: node.coordinator.get_many(keys, quorum, timeout_s=10, bytes_max=bytes_max),
-    )
-    return [one if isinstance(one, Exception) else seen_in(one).values for one in found]
+async def get_many(world, keys):
+    wanted = [key.key for key in keys]
+    found = await world.ask("n1", lambda api: api.objects.get_many(BUCKET, wanted, NO_OPTIONS, 10))
+    return [one if isinstance(one, Exception) else seen_in(one.state).values for one in found]
 
 
 def names(keys):
@@ -191,9 +191,9 @@ def test_a_page_reads_what_one_replica_has_missed_and_repairs_it(behind):
     async def scenario(world):
         await world.start_all()
         await put_many(world, KEYS, W3)
-        objects = world.node(behind).stores.objects
+        store = world.node(behind).stores.objects
         for key in map(encode_key, KEYS[::2]):
-            objects.forget(key, objects.get(key), lambda error: None)
+            store.forget(key, store.get(key), lambda error: None)
         await asyncio.sleep(0.1)
         assert await get_many(world, KEYS) == names(KEYS)
         await asyncio.sleep(1)
@@ -202,11 +202,13 @@ def test_a_page_reads_what_one_replica_has_missed_and_repairs_it(behind):
     in_world(1, cluster(3), scenario)
 
 
-def test_values_beyond_the_limit_of_an_answer_are_refused_one_by_one():
+def test_values_beyond_the_limit_of_an_answer_are_refused_one_by_one(monkeypatch):
+    monkeypatch.setattr(objects, "BYTES_MAX", 5500)
+
     async def scenario(world):
         await world.start_all()
         await put_many(world, KEYS, W3, b"x" * 1000)
-        found = await get_many(world, KEYS, bytes_max=5500)
+        found = await get_many(world, KEYS)
         assert found[:5] == [{"x" * 1000}] * 5
         assert {type(one) for one in found[5:]} == {ObjectTooLarge}
 

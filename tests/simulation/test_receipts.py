@@ -105,16 +105,21 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
     key = key_of("k0")
     node = world.node(places(world, key)[1][0])
     peers = node.links.peers
-    call = peers.call
+    call, send = peers.call, peers.send
+
+    def heard(request, reply):
+        reply = garbled(reply) if isinstance(request, ForwardPut) else reply
+        return to_error(reply) if isinstance(reply, Failed) else reply
 
     async def lied_to(to: NodeId, request: Request, timeout_s: float) -> Reply:
-        reply = await call(to, request, timeout_s)
-        reply = garbled(reply) if isinstance(request, ForwardPut) else reply
-        if isinstance(reply, Failed):
-            raise to_error(reply)
+        if isinstance(reply := heard(request, await call(to, request, timeout_s)), Exception):
+            raise reply
         return reply
 
-    peers.call = lied_to  # type: ignore[method-assign, assignment]
+    def page_lied_to(to, request, timeout_s, on_reply):
+        send(to, request, timeout_s, lambda by, reply: on_reply(by, heard(request, reply)))
+
+    peers.call, peers.send = lied_to, page_lied_to
     return node.view.me, key
 
 

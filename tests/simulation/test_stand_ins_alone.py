@@ -6,7 +6,6 @@ import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.node.requests.reads.read import ReadReport
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.links import Cut
@@ -23,23 +22,17 @@ NOTICED_S = 5.0
 
 async def read(world: World, at: str) -> tuple[bool, int]:
     """Whether a node finds the key, and with how many primaries."""
-    report = ReadReport()
-    state = await world.call(
-        at, lambda node: node.coordinator.get(KEY, R2, timeout_s=10.0, report=report)
-    )
-    return not state.is_empty, report.primaries
+    job = world.node(at).coordinator.get(KEY, R2, timeout_s=10.0)
+    state = await world.call(at, lambda _: job)
+    return not state.is_empty, job.primaries
 
 
-async def delete(world: World, at: str) -> tuple[bool, int]:
-    """Whether a delete finds the key, and with how many primaries."""
-    report = ReadReport()
-    found = await world.call(
+async def delete(world: World, at: str) -> tuple[bool, bool]:
+    """Whether a delete finds the key, and whether only stand-ins have answered."""
+    return await world.call(
         at,
-        lambda node: node.coordinator.delete(
-            KEY, None, R2, W2, Conflicts.SIBLINGS, timeout_s=10.0, report=report
-        ),
+        lambda node: node.coordinator.delete(KEY, None, R2, W2, Conflicts.SIBLINGS, timeout_s=10.0),
     )
-    return found, report.primaries
 
 
 def test_on_the_small_side_of_a_split_a_stored_key_is_missed_with_no_primary() -> None:
@@ -57,7 +50,7 @@ def test_on_the_small_side_of_a_split_a_stored_key_is_missed_with_no_primary() -
                 world.network.cut(there, here, Cut.REFUSE)
         await asyncio.sleep(NOTICED_S)
         assert await read(world, small_side[0]) == (False, 0)
-        assert await delete(world, small_side[0]) == (False, 0)
+        assert await delete(world, small_side[0]) == (False, True)
         found, reached = await read(world, holders[0])
         assert found
         assert reached >= 2

@@ -8,6 +8,7 @@ from typing import Final, TypeAlias
 _COPIED_BYTES_MAX: Final = 256
 """A longer string stays a piece of its own, so that a reply can be measured before it is made."""
 
+_SHORT_BYTES_MAX: Final = 16 * 1024
 _PIECES_MAX: Final = 1024
 _ONE_LINE: Final = bytes.maketrans(b"\r\n", b"  ")
 
@@ -91,6 +92,14 @@ def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
         yield from encode(element, protocol)
     if pieces:
         yield pieces
+
+
+def short(reply: Reply, protocol: int) -> bytes | None:
+    """The bytes of a reply that has no elements, if they do not fill an empty buffer."""
+    pieces: list[bytes] = []
+    if type(reply) is bytes and len(reply) > _SHORT_BYTES_MAX:
+        return None
+    return b"".join(pieces) if _begin(reply, protocol, pieces) == () else None
 
 
 def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:

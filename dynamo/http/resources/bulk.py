@@ -11,8 +11,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec.json import Decoder
 
 from dynamo.api.api import Api
-from dynamo.api.bulk import Delete, Put
-from dynamo.api.objects import Deleted, Stored
+from dynamo.api.objects import Delete, Deleted, Put, Stored
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk import (
@@ -89,17 +88,17 @@ class BulkRequests:
 
     def get(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """Read many keys."""
-        kind = _Kind("GET", _GETS, Item, _name_of, self._api.bulk.get, _show_found)
+        kind = _Kind("GET", _GETS, Item, _name_of, self._api.objects.get_many, _show_found)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def put(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """Store many values."""
-        kind = _Kind("PUT", _PUTS, PutItem, _put_of, self._api.bulk.put, _show_stored)
+        kind = _Kind("PUT", _PUTS, PutItem, _put_of, self._api.objects.put_many, _show_stored)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def delete(self, request: Request, target: Target, query: str) -> Awaitable[Reply]:
         """Delete many keys."""
-        run = self._api.bulk.delete
+        run = self._api.objects.delete_many
         kind = _Kind("DELETE", _DELETES, DeleteItem, _delete_of, run, _show_deleted)
         return self._answer(kind, request, target, parse_parameters(query))
 

@@ -1,5 +1,8 @@
 """GET and HEAD of an object: its value, or all siblings in the form that the client accepts."""
 
+from collections.abc import Awaitable
+from functools import partial
+
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
@@ -20,6 +23,7 @@ from dynamo.http.negotiation import (
 )
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
+from dynamo.http.pending import rendered
 from dynamo.http.render import DRAWN_BITS, drawn, ttl_line, vtag
 from dynamo.http.reply import (
     NO_PATH,
@@ -50,15 +54,20 @@ class ObjectReads:
     def __init__(self, api: Api) -> None:
         self._api = api
 
-    async def read(
+    def read(
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+    ) -> Awaitable[Reply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         if wanted.timeout_ms == 0:  # Riak refuses a wrong type or quorum first
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        view = await api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
+        work = api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
+        return rendered(work, partial(self._answer, request, target, wanted))
+
+    def _answer(
+        self, request: Request, target: Target, wanted: Parameters, view: ObjectView
+    ) -> Reply:
         reply = self._shown(request, target, wanted, view)
         return by_stand_ins(reply) if view.is_from_stand_ins else reply
 

@@ -1,18 +1,21 @@
 """PUT, POST, DELETE and touch of an object. A write with conditions reads the object first."""
 
 import asyncio
+from collections.abc import Awaitable
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.objects import ConditionFailed, Trace
+from dynamo.api.objects import ConditionFailed, Stored, Trace
 from dynamo.api.views import ObjectView
 from dynamo.core.ids import Key
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import choose, form_for, guards_write, unmet
 from dynamo.http.parameters import Parameters
 from dynamo.http.paths import Target
+from dynamo.http.pending import Pending
 from dynamo.http.render import DRAWN_BITS, drawn, location, ttl_line
 from dynamo.http.reply import (
     CONFLICT,
@@ -22,6 +25,7 @@ from dynamo.http.reply import (
     PRECONDITION_FAILED,
     VARY,
     Reply,
+    at_once,
     by_stand_ins,
     text,
 )
@@ -72,54 +76,71 @@ class ObjectWrites:
         self._api = api
         self._bodies = bodies
 
-    async def store(
+    def store(
         self, request: Request, target: Target, wanted: Parameters, trace: Trace | None
-    ) -> Reply:
+    ) -> Awaitable[Reply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
-        headers = request.headers
-        storing = request.derived[_storing]
+        api, storing = self._api, request.derived[_storing]
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
-        context = context_of(headers)
-        api = self._api
+        context = context_of(request.headers)
         # Riak refuses a wrong type or quorum before it looks at anything else.
         api.buckets.properties(target.bucket_type, target.bucket).write_quorum(wanted.asked)
         if not storing.is_acceptable:
-            return NOT_ACCEPTABLE
+            return at_once(NOT_ACCEPTABLE)
+
+        def put(body: bytes | Reply, timeout_s: float) -> Awaitable[Reply]:
+            if isinstance(body, Reply):
+                return at_once(body)
+            at = target if target.key else replace(target, key=self._drawn().encode())
+            job = api.objects.put(
+                Key(at.bucket_type, at.bucket, at.key),
+                described.value(body, links, api.wall_ms()),
+                context,
+                wanted.asked,
+                timeout_s,
+                trace,
+                wanted.session,
+                return_object=wanted.return_body,
+            )
+            return Pending(job, partial(self._answer, request, at, at is not target))
+
         timeout_s = wanted.within_s(api.config.request_timeout_s)
-        if target.key and request.method in request.derived[_conditional_methods]:
-            refusal, timeout_s = await self._check_conditions(
-                request, target, wanted, timeout_s, trace
-            )
-            if refusal is not None:
-                return refusal
-        if not storing.has_media_type:
-            media_type = headers["Content-Type"].partition(";")[0]
-            return text(
-                415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
-            )
-        body = self._bodies.whole(request)
-        if body is None:
-            body, timeout_s = await self._body(request, wanted, timeout_s)
-        if isinstance(body, Reply):
-            return body
-        stored_at = target if target.key else replace(target, key=self._drawn().encode())
-        view, left_ms = await api.objects.put(
-            Key(stored_at.bucket_type, stored_at.bucket, stored_at.key),
-            described.value(body, links, api.wall_ms()),
-            context,
-            wanted.asked,
-            timeout_s,
-            trace,
-            wanted.session,
-            return_object=wanted.return_body,
+        has_conditions = (
+            bool(target.key) and request.method in request.derived[_conditional_methods]
         )
-        reply = storing.stored if view is None else self._stored(request, stored_at, view)
+        is_ready = storing.has_media_type and not has_conditions
+        if is_ready and (body := self._bodies.whole(request)) is not None:
+            return put(body, timeout_s)
+
+        async def later(timeout_s: float) -> Reply:
+            if has_conditions:
+                refusal, timeout_s = await self._check_conditions(
+                    request, target, wanted, timeout_s, trace
+                )
+                if refusal is not None:
+                    return refusal
+            if not storing.has_media_type:
+                media_type = request.headers["Content-Type"].partition(";")[0]
+                return text(
+                    415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
+                )
+            return await put(*await self._body(request, wanted, timeout_s))
+
+        return later(timeout_s)
+
+    def _answer(self, request: Request, target: Target, is_new: bool, stored: Stored) -> Reply:
+        view, left_ms = stored
+        reply = (
+            request.derived[_storing].stored
+            if view is None
+            else self._stored(request, target, view)
+        )
         if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
             reply = reply._replace(head=reply.head + ttl_line(left_ms))
-        if target.key:
+        if not is_new:
             return reply
-        return reply._replace(status=201, head=f"Location: {location(stored_at)}\r\n{reply.head}")
+        return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
 
     def _stored(self, request: Request, target: Target, view: ObjectView) -> Reply:
         """The answer to a write with `returnbody`, which is that of a read after it."""

@@ -1,12 +1,14 @@
 """One client connection: its requests are answered one at a time, in order.
 
-A request is admitted or refused in the callback that reads it, so a refusal needs no task. Handlers
-run in one task that lives as long as the connection, and is cancelled when the client disconnects.
+A request is admitted or refused in the callback that reads it, so a refusal needs no task. Nor does
+a request that is one job with a small answer. All others run in one task that lives as long as the
+connection. Job and task are cancelled when the client disconnects.
 One timer bounds all waits between two requests; a request only moves its deadline.
 """
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Coroutine
 from contextlib import suppress
 from typing import Final, cast
 
@@ -14,6 +16,7 @@ from dynamo.api.logins import Origin, origin_of
 from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import reply_to
+from dynamo.http.pending import Pending
 from dynamo.http.reply import NOT_IMPLEMENTED, Reply, Stream, text
 from dynamo.http.request import Request
 from dynamo.http.server.body import ArrivingBody
@@ -61,7 +64,8 @@ class Connection(asyncio.Protocol):
         self._shedding = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
-        self._admitted: Request | None = None  # until the task takes it
+        self._admitted: Request | None = None  # until it is answered, or the task takes it
+        self._handled: list[Awaitable[Reply | Stream]] = []  # its answer, for as long
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the last answer has begun
@@ -115,6 +119,10 @@ class Connection(asyncio.Protocol):
         if self._admitted is not None:
             self._dispatcher.admission.end()
             self._clients.heads.release(self._admitted.large_head_bytes)
+            if isinstance(handled := self._handled.pop(), Pending):
+                handled.job.cancel()
+            elif isinstance(handled, Coroutine):
+                handled.close()
         if self._task is not None:
             self._task.cancel()
         self._admitted = self._unwanted = self._task = self._wake = None
@@ -175,6 +183,31 @@ class Connection(asyncio.Protocol):
         request.origin = self._origin
         self._admitted = request
         self._is_busy = True
+        self._handled.append(handled := self._dispatcher.handle(request))
+        if type(handled) is Pending:
+            handled.job.begin(self._on_done)
+        else:
+            self._wake_task()
+
+    def _on_done(self, _job: object) -> None:
+        request, ended = self._admitted, cast("Pending", self._handled.pop())
+        assert request is not None, "otherwise the job is cancelled"
+        is_behind = self._transport.get_write_buffer_size()
+        reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
+        if not isinstance(reply, Reply):
+            self._handled.append(reply)
+            self._wake_task()
+            return
+        self._admitted, self._is_busy = None, False
+        try:
+            self._sender.send(request.method, reply, self._open_answer(request, reply.close))
+        except Exception:
+            log.exception("an answer failed", extra={"method": request.method})
+            self._is_ending = True
+        self._finish(request)
+        self.advance()
+
+    def _wake_task(self) -> None:
         if self._wake is not None:
             self._wake.set_result(None)
         else:
@@ -187,7 +220,7 @@ class Connection(asyncio.Protocol):
         while (request := self._admitted) is not None:
             self._admitted = on_sent = None
             try:
-                reply, on_sent = await self._dispatcher.answer(request)
+                reply, on_sent = await self._dispatcher.answer(request, self._handled.pop())
                 if not isinstance(reply, Reply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:

@@ -13,7 +13,7 @@ A range of keys or of terms is found by asking each node once (`queries.py`).
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -49,7 +49,7 @@ stand-in it holds all keys of one partition, at most `HINTED_BYTES_MAX` bytes.""
 class Get(Protocol):
     """Reads a key through a quorum."""
 
-    async def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> Siblings:
+    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> Awaitable[Siblings]:
         """The merged state of the replicas that answer."""
         ...
 

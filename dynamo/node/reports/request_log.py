@@ -23,7 +23,7 @@ from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.slow_requests import Notable
+from dynamo.node.requests.observing import Notable
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
 
@@ -99,7 +99,7 @@ class RequestLog(Part):
         """Log a slow or failed read or write."""
         message = "slow request" if request.error is None else "failed request"
         fields: dict[str, object] = {}
-        if running := self._running.get(asyncio.current_task()):
+        if running := self._running.get(request.owner):
             running.is_notable = True
             fields["request_id"] = running.request_id
         elif not self._allows(message, ANONYMOUS_PER_S_MAX):

@@ -10,25 +10,15 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import Send
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.epochs import Epochs
+from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 
 CATCH_UP_S = 0.5
 """How long a refused request waits for the newer placement. Then it is made anew with the one it
 has: the refusal starts another attempt to read the placement, or else its sender is gone."""
-
-
-async def catch_up(epochs: Epochs, refused: Route, until_s: float) -> None:
-    """Wait until a request that was refused because of its epoch can be made anew.
-
-    Raises:
-        DeadlineExceeded: `until_s` came first; definite.
-    """
-    clock_s = asyncio.get_running_loop().time
-    again_s = clock_s() + CATCH_UP_S
-    has_changed = await epochs.after(refused.epoch, min(again_s, until_s))
-    if clock_s() >= until_s or (again_s >= until_s and not has_changed):
-        raise DeadlineExceeded(definite=True)
 
 
 class Expiring(Protocol):
@@ -86,9 +76,14 @@ class Environment:
         stragglers_s_max: how long after its start a request may send a state. Later, its values may
             have been deleted and forgotten.
         read_repair: whether reads repair primaries that are behind.
+        state_bytes_max: limits a value, and each message about it.
     """
 
     me: NodeId
+    view: ClusterView
+    time: ClusterTime
+    replica: Replica
+    epochs: Epochs
     send: Send
     counters: Counters
     stopwatch_s: Callable[[], float]
@@ -96,5 +91,17 @@ class Environment:
     replica_timeout_s: float
     stragglers_s_max: float
     read_repair: bool
+    state_bytes_max: int
     loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     deadlines: Deadlines = field(default_factory=Deadlines)
+
+    async def catch_up(self, refused: Route, until_s: float) -> None:
+        """Wait until a request that was refused because of its epoch can be made anew.
+
+        Raises:
+            DeadlineExceeded: `until_s` came first; definite.
+        """
+        again_s = self.loop.time() + CATCH_UP_S
+        has_changed = await self.epochs.after(refused.epoch, min(again_s, until_s))
+        if self.loop.time() >= until_s or (again_s >= until_s and not has_changed):
+            raise DeadlineExceeded(definite=True)

@@ -1,18 +1,16 @@
 """Reading and writing at one node of a simulated cluster, and what a client is shown."""
 
 import copy
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
 
-from dynamo.api.bulk import Bulk
 from dynamo.api.objects import Objects
+from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.conflicts import visible_values
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Coordinator, Written
 from tests.simulation.support.world import World
@@ -21,8 +19,6 @@ BUCKET = b"b"
 """What the one bucket of each type is called."""
 
 Listeners = dict[Key, Callable[[Siblings], None]]
-
-_Interface = TypeVar("_Interface", Objects, Bulk)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +88,11 @@ async def get(
     return await world.call(at, lambda node: node.coordinator.get(key, quorum, timeout_s=timeout_s))
 
 
+def content(api, key):
+    """What a key holds as a data type."""
+    return api.objects.read(key, NO_OPTIONS, 5.0, api.objects.content_in)
+
+
 async def delete(
     world: World,
     at: str,
@@ -112,7 +113,8 @@ async def delete(
 
     async def deleted(node: Node) -> bool:
         coordinator = overhearing(node.coordinator, {key: overhear})
-        return await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
+        done = await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
+        return done.was_there
 
     return await world.call(at, deleted)
 
@@ -120,25 +122,17 @@ async def delete(
 def overhearing(coordinator: Coordinator, listeners: Listeners) -> Coordinator:
     """A stand-in for a coordinator, which shows what each of its reads finds to a listener."""
 
-    async def get(key: Key, *what: Any, **how: Any) -> Siblings:
-        state = await coordinator.get(key, *what, **how)
-        listeners[key](state)
-        return state
-
-    async def get_many(keys: Sequence[Key], *what: Any, **how: Any) -> list[Siblings | DynamoError]:
-        states = await coordinator.get_many(keys, *what, **how)
-        for key, state in zip(keys, states, strict=True):
-            if isinstance(state, Siblings):
-                listeners[key](state)
-        return states
+    def shown(job):
+        listeners[job.key](job.state)
+        return job.state
 
     stand_in = copy.copy(coordinator)
-    stand_in.get, stand_in.get_many = get, get_many
+    stand_in.get = lambda *what, **how: coordinator.get(*what, **how).showing(shown)
     return stand_in
 
 
-def overheard(interface: _Interface, listeners: Listeners) -> _Interface:
+def overheard(objects: Objects, listeners: Listeners) -> Objects:
     """The same interface of `api/`, whose deletes show what their reads find."""
-    interface = copy.copy(interface)
-    interface._coordinator = overhearing(interface._coordinator, listeners)
-    return interface
+    objects = copy.copy(objects)
+    objects._coordinator = overhearing(objects._coordinator, listeners)
+    return objects

@@ -8,8 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
 
-from dynamo.api.bulk import Delete, Put
-from dynamo.api.objects import Deleted, Stored
+from dynamo.api.objects import Delete, Deleted, Put, Stored
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import NodeId

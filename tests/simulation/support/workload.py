@@ -18,8 +18,7 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from dynamo.api.api import Api
-from dynamo.api.bulk import Bulk
-from dynamo.api.objects import Deleted, Stored
+from dynamo.api.objects import Deleted, Objects, Stored
 from dynamo.api.views import ObjectView
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, NodeId
@@ -180,7 +179,7 @@ class Client:
         terms, timeout_s = self._terms(keys[0]), self._mix.timeout_s
         await self._ask_many(
             [self._judge.begin_get(self._home, key, terms) for key in keys],
-            lambda bulk, names: bulk.get(bucket, names, terms.to_read, timeout_s),
+            lambda objects, names: objects.get_many(bucket, names, terms.to_read, timeout_s),
         )
 
     async def put(self, key: str, seen: Seen | None) -> None:
@@ -215,7 +214,7 @@ class Client:
                 )
                 for key in seen
             ],
-            lambda bulk, puts: bulk.put(bucket, puts, terms.to_write, timeout_s),
+            lambda objects, puts: objects.put_many(bucket, puts, terms.to_write, timeout_s),
         )
 
     async def delete(self, key: str, seen: Seen | None) -> None:
@@ -238,7 +237,7 @@ class Client:
                 self._judge.begin_delete(self._home, key, seen[key], terms, listeners)
                 for key in seen
             ],
-            lambda bulk, deletes: overheard(bulk, listeners).delete(
+            lambda objects, deletes: overheard(objects, listeners).delete_many(
                 bucket, deletes, terms.to_delete, timeout_s
             ),
         )
@@ -253,11 +252,11 @@ class Client:
     async def _ask_many(
         self,
         begun: Sequence[Begun[Item, T]],
-        request: Callable[[Bulk, list[Item]], Coroutine[Any, Any, list[T | DynamoError]]],
+        request: Callable[[Objects, list[Item]], Coroutine[Any, Any, list[T | DynamoError]]],
     ) -> None:
         """Make one bulk request, and judge the result of each key."""
         self._judge.note(f"these {len(begun)} in one request")
-        results = await self._ask(lambda api: request(api.bulk, [one.item for one in begun]))
+        results = await self._ask(lambda api: request(api.objects, [one.item for one in begun]))
         for place, one in enumerate(begun):
             one.end(results[place] if isinstance(results, list) else results)
 

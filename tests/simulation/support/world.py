@@ -457,7 +457,12 @@ class World:
         machine = self.machines[NodeId(name)]
         if machine.process is None or machine.node is None:
             raise ProcessDied(name)
-        return await machine.process.call(request(machine.node))
+        node = machine.node
+
+        async def awaited() -> T:
+            return await request(node)
+
+        return await machine.process.call(awaited())
 
     async def ask(self, name: str, request: Callable[[Api], Coroutine[Any, Any, T]]) -> T:
         """Like `call`, through the interface that the doors use."""

@@ -15,6 +15,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.core.moves.transitions import seated
 from dynamo.node.membership import joining
 from dynamo.node.node import Node
+from dynamo.node.requests.job import Reason
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.level_lock import MemoryLevelLock
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -126,37 +127,49 @@ def add_members(node, **tokens):
     node.view.placement_is_stored(placement)
 
 
-class HeldReads:
-    """Holds the reads that a node coordinates until the test lets them go.
+class HeldJobs:
+    """Lets the pages of a node decline these jobs, and holds them until the test lets them go.
 
     Attributes:
-        let_go: set it, and all reads go on.
-        waiting: reads held now.
-        waiting_max: most reads held at once.
-        cancelled: reads whose client left.
+        let_go: set it, and all go on.
+        keys: of all that were held.
+        waiting: jobs held now.
+        waiting_max: most jobs held at once.
+        cancelled: jobs whose client left.
     """
 
-    def __init__(self, node, method="get"):
-        self.let_go = asyncio.Event()
+    def __init__(self, node, holds):
+        self.let_go, self.keys = asyncio.Event(), []
         self.waiting = self.waiting_max = self.cancelled = 0
-        self._get = getattr(node.coordinator, method)
-        setattr(node.coordinator, method, self._held)
-        node.coordinator.get_page = self._left_to_get
+        pages, self._holds = node.coordinator.pages, holds
+        serve, self._alone, pages._alone = pages._serve, pages._alone, self._held
 
-    async def _left_to_get(self, *_):
-        return {}
+        def decline(page):
+            for job in filter(holds, page):
+                pages._decline(job, Reason.LATE)
+            serve([job for job in page if not holds(job)])
 
-    async def _held(self, *what, **how):
+        pages._serve = decline
+
+    async def _held(self, job):
+        if not self._holds(job):
+            return await self._alone(job)
+        self.keys.append(job.key)
         self.waiting += 1
         self.waiting_max = max(self.waiting, self.waiting_max)
         try:
             await self.let_go.wait()
-            return await self._get(*what, **how)
+            return await self._alone(job)
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
         finally:
             self.waiting -= 1
+
+
+class HeldReads(HeldJobs):
+    def __init__(self, node):
+        super().__init__(node, lambda job: job.change is None)
 
 
 async def until(condition):

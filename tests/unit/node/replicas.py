@@ -79,6 +79,8 @@ class Replicas:
             "replica_timeout_s": 1.0,
             "stragglers_s_max": 10.0,
             "read_repair": True,
+            "state_bytes_max": 2**20,
+            **dict.fromkeys(("view", "time", "replica", "epochs")),
         }
         return Environment(me=me, send=self.send, cluster_ms=lambda: 0, **usual | others)
 

@@ -8,7 +8,7 @@ from dynamo.api.api import Api
 from dynamo.http.server.clients import Clients
 from dynamo.node.node import Node
 from dynamo.resp.server import RespServer
-from tests.unit.http.nodes import running
+from tests.unit.http.nodes import HeldJobs, running
 
 CLOSED = "(closed)"
 
@@ -84,17 +84,9 @@ class Door:
         return connected(self.server.port)
 
 
-class HeldUpdates:
-    """Holds the updates of a door until the test sets `let_go`."""
-
+class HeldUpdates(HeldJobs):
     def __init__(self, at):
-        self.let_go, self.keys = asyncio.Event(), []
-        self._update, at.api.datatypes.update = at.api.datatypes.update, self._held
-
-    async def _held(self, key, *rest):
-        self.keys.append(key)
-        await self.let_go.wait()
-        return await self._update(key, *rest)
+        super().__init__(at.node, lambda job: job.change is not None)
 
 
 @asynccontextmanager

@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
-from dynamo.api import batches
+from dynamo.api import keys
 from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.figures import named
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, QuorumError
@@ -23,14 +24,16 @@ DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 
 def fail_updates(at, errors):
     """Updates of these keys raise these errors."""
-    update = at.api.datatypes.update
+    alone = HeldUpdates(at)
+    write = alone._alone
+    alone.let_go.set()
 
-    async def failing(key, *rest):
-        if key.key in errors:
-            raise errors[key.key]
-        return await update(key, *rest)
+    async def failing(job):
+        job.error = errors.get(job.key.key)
+        if job.error is None:
+            await write(job)
 
-    at.api.datatypes.update = failing
+    alone._alone = failing
 
 
 async def test_edge_values_options_and_wrong_types_are_answered_as_by_redis():
@@ -152,23 +155,19 @@ async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them
     async with door() as at:
         held = HeldReads(at.node)
         at.talk.send(("EXISTS", *range(200)))
-        await until(lambda: held.waiting == batches.AT_ONCE_MAX)
-        assert at.api.admission.in_flight == batches.AT_ONCE_MAX
+        await until(lambda: held.waiting == keys.AT_ONCE_MAX)
+        assert at.api.admission.in_flight == keys.AT_ONCE_MAX
         held.let_go.set()
         assert await at.talk.read() == 0
-        assert held.waiting_max == batches.AT_ONCE_MAX
+        assert held.waiting_max == keys.AT_ONCE_MAX
 
 
 async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_their_keys():
     async with door() as at:
         await at.talk.ask("MSET", "a", 1, "b", 2, "c", 3)
-        reads_alone, get = [], at.node.coordinator.get
-        at.node.coordinator.get = lambda key, *a, **k: (
-            reads_alone.append(key.key) or get(key, *a, **k)
-        )
         replies = await at.talk.pipeline(("MGET", "a", "b", "c", "d"), ("INCR", "c"), ("GET", "c"))
         assert replies == [[b"1", b"2", b"3", None], 4, b"4"]
-        assert set(reads_alone) == {b"c"}
+        assert named(at.node.figures)["keys_paged_total"] == 3 + 4 + 2
 
 
 async def test_an_overloaded_node_refuses_commands_with_keys():
@@ -184,11 +183,13 @@ async def test_commands_that_have_not_begun_in_time_are_refused(monkeypatch):
     monkeypatch.setattr(plans, "TIMEOUT_S", 0.05)
     async with door() as at:
 
-        async def hang(key, update, asked, timeout_s):
-            await asyncio.sleep(timeout_s + 0.01)
-            raise OutcomeUnknown("no answer")
+        async def hang(job):
+            await asyncio.sleep(0.06)
+            job.error = OutcomeUnknown("no answer")
 
-        at.api.datatypes.update = hang
+        held = HeldUpdates(at)
+        held._alone = hang
+        held.let_go.set()
         replies = await at.talk.pipeline(*[("INCR", "a")] * 3)
         assert [reply.code for reply in replies] == ["ERR", "TRYAGAIN", "TRYAGAIN"]
 

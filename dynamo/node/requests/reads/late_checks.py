@@ -11,18 +11,17 @@ Without read repair they are sent for that alone, without keys.
 
 import asyncio
 from functools import partial
+from typing import TypeGuard
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.reads.get_batches import is_answer
 from dynamo.node.requests.reads.latencies import Latencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
-from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaGets
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGets
 
 DELAY_S = 0.02
 """How long a check waits for others at most."""
@@ -31,12 +30,16 @@ _Expected = dict[bytes, tuple[bytes, int]]
 """By encoded key, the clock that a read returned, and its N."""
 
 
+def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
+    """Whether this answers a batch of so many keys."""
+    return type(reply) is CopiesHeld and len(reply.data) == keys >= len(reply.skipped)
+
+
 class LateChecks:
     """Compares the answers of reads with the primaries that had no part in them."""
 
-    def __init__(self, env: Environment, view: ClusterView, latencies: Latencies) -> None:
+    def __init__(self, env: Environment, latencies: Latencies) -> None:
         self._env = env
-        self._view = view
         self._latencies = latencies
         self._open: dict[NodeId, _Expected] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -78,7 +81,7 @@ class LateChecks:
                 self._repair(key, n)
 
     def _repair(self, key: bytes, n: int) -> None:
-        route = self._view.route(key, n, sloppy=False)
+        route = self._env.view.route(key, n, sloppy=False)
         try:
             read = Read(self._env, key, route, ReadQuorum(n=n, r=min(len(route.slots), n)))
         except QuorumError:  # the primaries have gone or changed since

@@ -1,6 +1,6 @@
 """A read that asks all replicas: counts answers, fetches missing values, repairs primaries.
 
-Most reads ask fewer, and come here only if something is unusual (`hedged_read.py`).
+Most reads ask fewer, and come here only if something is unusual (`read_pages.py`).
 
 One replica is asked for the whole object, the others only for its clock. Nearly always all clocks
 are equal, and one object crosses the network. If they differ, the objects with unknown values are
@@ -54,21 +54,6 @@ class CopyRemoved(Exception):
     """
 
 
-class ReadReport:
-    """Facts about a read besides the state it found.
-
-    Attributes:
-        primaries: number of primaries that had answered. Without any, the read knows only what was
-            written while the primaries could not be reached.
-        size_bytes: of the values that it found.
-    """
-
-    __slots__ = ("primaries", "size_bytes")
-
-    def __init__(self) -> None:
-        self.primaries = self.size_bytes = 0
-
-
 class Read:
     """One read and the answers to it.
 
@@ -104,7 +89,7 @@ class Read:
             raise QuorumError(what, needed=needed, got=got, definite=True)
         self._env = env
         self._key = key
-        self._route = route
+        self.route = route
         self._notes = notes
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self._began_s = env.stopwatch_s()
@@ -124,7 +109,7 @@ class Read:
     def start(self) -> None:
         """Ask all nodes; the one with the object last, as this node may answer immediately."""
         nodes, object_from = self._stands_in_for, self._env.me
-        if object_from not in nodes or object_from in self._route.preference.newcomers:
+        if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
         if self._notes is not None:
             for node, stands_in_for in nodes.items():
@@ -137,16 +122,14 @@ class Read:
 
     def take_over(
         self,
-        done: asyncio.Future[Siblings],
         began_s: float,
         object_from: set[NodeId],
         answers: Mapping[NodeId, tuple[bytes, float]],
         unasked: list[NodeId],
     ) -> None:
-        """Instead of `start`: continue a read that has asked some of the nodes.
+        """Instead of `start`: continue the read of a page, which has asked some of the nodes.
 
         Args:
-            done: its result.
             began_s: its start, by the stopwatch.
             object_from: the nodes that were or are to be asked for the object.
             answers: the states and clocks that it has got, and when.
@@ -154,7 +137,7 @@ class Read:
         """
         self._asked_s = dict.fromkeys(unasked, self._began_s)
         self._repair_until_s -= self._began_s - began_s
-        self.done, self._began_s, self._object_from = done, began_s, object_from
+        self._began_s, self._object_from = began_s, object_from
         for node in unasked:
             self.ask(node)
         for node, (data, came_s) in answers.items():
@@ -167,7 +150,7 @@ class Read:
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
-        request = ReplicaGet(self._key, stands_in_for, not whole, self._route.epoch)
+        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch)
         self._env.send(node, request, self._env.replica_timeout_s, on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -202,7 +185,7 @@ class Read:
             if type(reply) is PlacementPassed:
                 self._begin_anew()
             return None
-        if reply.data == MISSING and node in self._route.preference.newcomers:
+        if reply.data == MISSING and node in self.route.preference.newcomers:
             return MISSING
         try:
             self._copies.add(node, reply.data, whole=whole)
@@ -294,12 +277,12 @@ class Read:
             return
         self._repairs = False
         if self._env.loop.time() <= self._repair_until_s:
-            slots, clocks = self._route.slots, self._copies.clocks
+            slots, clocks = self.route.slots, self._copies.clocks
             repair_primaries(self._env, self._key, known, slots, clocks, self._notes)
 
     def primaries(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""
-        lacking = self._incomplete.union(self._route.preference.newcomers)
+        lacking = self._incomplete.union(self.route.preference.newcomers)
         return sum(
             self._stands_in_for[node] is None and node not in lacking
             for node in self._copies.clocks
@@ -311,7 +294,7 @@ class Read:
 
     def account(self) -> Account:
         """What the nodes have answered so far."""
-        slots = self._route.slots
+        slots = self.route.slots
         return untraced_account(self._env.me, self._began_s, slots, self._asked_s, self._replies)
 
     def expire(self) -> None:

@@ -1,113 +1,282 @@
-"""Reads many keys with one message to each peer, and without a task or a tally for each.
+"""The reads of a page ask only as many primaries as their quorums need, the quickest ones.
 
-A page decides the same one case as a hedged read (`hedged_read.py`): the quickest primaries answer
-soon, from complete copies, with the same clock. Every other key is left to be read alone, and so is
-every large one. A read can be repeated, so nothing has to be handed over.
+A page decides one case: enough of them answer from complete copies, with the same clock, and this
+counts as an answer (`notfound_ok`). If a peer takes longer than its 95th percentile, the next
+primary is asked as well. In any other case the key's answers go to a `Read`, which asks the
+remaining primaries at once and decides by its tally.
+
+So it behaves like a read of all primaries whose other requests are slow, and has the same
+guarantees. The primaries that had no part in a client's read are checked later (`late_checks.py`).
+An update needs no such check, as its write goes to all of them.
 """
 
-import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Set
 from typing import Final
+
+from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorum import ReadQuorum
-from dynamo.core.siblings import Siblings
-from dynamo.errors import CodecError
-from dynamo.node.calls import call_all
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.reads.get_batches import is_answer
-from dynamo.node.requests.reads.hedged_read import Hedging
-from dynamo.node.requests.reads.latencies import Choice
-from dynamo.rpc.messages.replicas import ReplicaGets
+from dynamo.core.needs import fewest, needs_of
+from dynamo.core.receipts import Account
+from dynamo.errors import CodecError, DynamoError, PeerLost
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.reads.late_checks import LateChecks, is_answer
+from dynamo.node.requests.reads.latencies import Choice, Latencies
+from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.tracing import Replies, untraced_account
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, Held, ReplicaGets
 
-PATIENCE_S: Final = 0.2
-"""How long a page waits for its peers. Reads of single keys then find out which one is slow."""
+TIMER_S_MIN: Final = 0.001
+"""The resolution of uvloop's timers. They can ring early by as much."""
 
-_OWN_BYTES_MAX: Final = 4 * 2**20
-"""A page reads no more own copies once it holds this much."""
+
+class _Key(Struct, eq=False):
+    """One read in a page.
+
+    Attributes:
+        sources: are asked for the object, and the other nodes for its clock.
+        answers: those objects and clocks, and when they came.
+        hedges: how many spares were asked.
+        is_open: the page may still decide it.
+        of_all: has taken over, and gets the further answers.
+    """
+
+    job: AnyJob
+    me: NodeId
+    route: Route
+    choice: Choice
+    sources: tuple[NodeId, ...]
+    answers: dict[NodeId, tuple[bytes, float]]
+    state: bytes | None = None
+    clock: bytes | None = None
+    hedges: int = 0
+    is_open: bool = True
+    of_all: Read | None = None
+
+    def account(self) -> Account:
+        """Of a read whose answers agree."""
+        source, witnesses, spares = self.choice
+        slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
+        replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
+        return untraced_account(self.me, self.job.began_s, slots, {}, replies)
 
 
 class ReadPages:
-    """Reads pages of up to `KEYS_MAX` distinct keys."""
+    """Begins the reads of pages, and has what they share."""
 
-    def __init__(self, hedging: Hedging, view: ClusterView, replica: Replica) -> None:
-        self._env = hedging.env
-        self._hedging = hedging
-        self._view = view
-        self._replica = replica
+    def __init__(self, env: Environment, were_read: Accept, decline: Decline) -> None:
+        self.env = env
+        self.latencies = Latencies(env.me, self._zone_of)
+        self._checks = LateChecks(env, self.latencies)
+        self._were_read = were_read
+        self._decline = decline
 
-    async def read(
-        self, keys: Sequence[bytes], quorum: ReadQuorum, until_s: float
-    ) -> dict[bytes, Siblings]:
-        """The states of those encoded keys that the page decides."""
-        await self._replica.fetcher.for_page(keys, until_s)
-        me, epoch, room_bytes = self._env.me, self._view.ring.epoch, _OWN_BYTES_MAX
-        chosen: list[tuple[bytes, Route, Choice]] = []
-        own: dict[bytes, bytes] = {}
-        requests: dict[NodeId, ReplicaGets] = {}
-        for key in keys:
-            route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
-            if (choice := self._hedging.choose(route, quorum)) is None:
-                continue
-            peers = choice.witnesses
-            if choice.source != me:
-                peers = [choice.source, *peers]
-            elif room_bytes > 0 and (state := self._replica.own_copy(key)) is not None:
-                own[key] = state
-                room_bytes -= len(state)
+    def begin(self, jobs: list[AnyJob]) -> None:
+        """Read the own copies, and send one message to each peer."""
+        env, me, route_of = self.env, self.env.me, self.env.view.route
+        questions, keys, last = _Questions(self), [], None
+        for job in jobs:
+            quorum = job.read
+            route = route_of(job.encoded, quorum.n, sloppy=quorum.sloppy)
+            preference = route.preference
+            if quorum is not last or preference.sets:  # most jobs of a page need the same
+                enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
+                last = None if preference.sets else quorum
+            if enough is None or (choice := self._choose(route, *enough)) is None:
+                self._decline(job, Reason.PLACEMENT)
             else:
+                keys.append(_Key(job, me, route, choice, (choice.source,), {}))
+        own = [key.job.encoded for key in keys if key.choice.source == me]
+        states, now_s = iter(env.replica.own_copies(own, [False] * len(own))), env.stopwatch_s()
+        decided: list[_Key] = []
+        for key in keys:
+            source, witnesses, _ = key.choice
+            if source != me:
+                questions.ask(source, key, False)
+            elif (state := next(states)) is None:
+                is_large = env.replica.fetcher.size_bytes(key.job.encoded)
+                self.leave(key, Reason.LARGE if is_large else Reason.DISK)
                 continue
-            chosen.append((key, route, choice))
-            for node in peers:
-                if (request := requests.get(node)) is None:
-                    request = requests[node] = ReplicaGets([], [], epoch)
-                request.keys.append(key)
-                request.version_only.append(node != choice.source)
-        held = await self._ask(requests, until_s)
-        held[me] = own
-        return self._decided(chosen, held, quorum)
-
-    async def _ask(
-        self, requests: dict[NodeId, ReplicaGets], until_s: float
-    ) -> dict[NodeId, dict[bytes, bytes]]:
-        """By peer and key, the states and clocks that came in time."""
-        env = self._env
-        held: dict[NodeId, dict[bytes, bytes]] = {node: {} for node in requests}
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(min(until_s, env.loop.time() + PATIENCE_S)):
-                replies = await call_all(env.send, requests, env.replica_timeout_s)
-            for node, reply in replies.items():
-                keys = requests[node].keys
-                if is_answer(reply, len(keys)):
-                    held[node] = dict(zip(keys, reply.data, strict=True))
-                    for at in reply.skipped:
-                        held[node].pop(keys[at % len(keys)], None)
-        return held
-
-    def _decided(
-        self,
-        chosen: list[tuple[bytes, Route, Choice]],
-        held: dict[NodeId, dict[bytes, bytes]],
-        quorum: ReadQuorum,
-    ) -> dict[bytes, Siblings]:
-        states: dict[bytes, Siblings] = {}
-        expect = self._hedging.checks.expect
-        for key, route, (source, witnesses, spares) in chosen:
-            encoded = held[source].get(key)
-            if encoded is None or not (encoded or quorum.notfound_ok):
+            elif not (state or key.job.read.notfound_ok):
+                self.leave(key, Reason.DIFFER)
                 continue
+            else:
+                key.state, key.clock, key.answers[me] = state, _clock_in(state), (state, now_s)
+                if not witnesses:
+                    decided.append(key)
+            for node in witnesses:
+                questions.ask(node, key, True)
+        questions.send()
+        self.decided(decided)
+
+    def _choose(self, route: Route, needed: int, among: Set[NodeId] | None) -> Choice | None:
+        if among is None:
+            return self.latencies.choose(route.slots, needed)
+        if self.env.me in route.preference.newcomers:
+            return None
+        return self.latencies.choose_among(route.slots, needed, among)
+
+    def _zone_of(self, node: NodeId) -> str:
+        placement = self.env.view.ring.placement
+        seat = None if placement is None else placement.members.get(node)
+        return "" if seat is None else seat.zone
+
+    def decided(self, keys: list[_Key]) -> None:
+        """Enough primaries agree about these keys."""
+        jobs, expect = [], self._checks.expect
+        for key in keys:
+            job, answers = key.job, key.answers
+            assert key.state is not None, "a source has answered"
             try:
-                clock = clock_of(encoded)
-                if [held[node].get(key) for node in witnesses].count(clock) < len(witnesses):
-                    continue
-                states[key] = decode_siblings(encoded)
+                job.state = decode_siblings(key.state)
             except CodecError:
+                self.hand_over(key, Reason.FAILED, needs_object=False)
                 continue
-            for node in spares:
-                if node not in route.preference.newcomers:
-                    expect(node, key, clock, quorum.n)
-        return states
+            key.is_open, job.has_read, job.account = False, True, key.account
+            job.primaries = job.holders = len(answers)
+            jobs.append(job)
+            if job.change is None and job.is_counted:
+                for node, _ in key.route.slots:
+                    if node not in answers and node not in key.route.preference.newcomers:
+                        expect(node, job.encoded, key.clock or b"", job.read.n)
+        if jobs:
+            self._were_read(jobs)
+
+    def hedge(self, key: _Key, late: NodeId, questions: "_Questions") -> None:
+        """A node takes longer than usual. While a partition moves, a spare may not count."""
+        spares = key.choice.spares[key.hedges :]
+        self.env.counters.reads_hedged += bool(spares) and not key.hedges
+        if not spares and (key.state is not None or not key.hedges):
+            return  # there is nobody else to ask
+        if not spares or key.route.preference.sets:
+            self.hand_over(key, Reason.LATE, needs_object=key.state is None)
+            return
+        key.hedges += 1
+        if is_source := late in key.sources:
+            key.sources += (spares[0],)
+        questions.ask(spares[0], key, not is_source)
+
+    def hand_over(self, key: _Key, why: Reason, *, needs_object: bool) -> None:
+        """Let a read of all primaries continue with the answers so far."""
+        job, unasked = key.job, key.choice.spares[key.hedges :]
+        job.reading = key.of_all = read = Read(self.env, job.encoded, key.route, job.read)
+        job.account = read.account
+        sources = {*key.sources, *unasked[:needs_object]}
+        read.take_over(job.began_s, sources, key.answers, unasked)
+        self.leave(key, why)
+
+    def leave(self, key: _Key, why: Reason) -> None:
+        """Decline a key. Unless it was handed over, it is read anew."""
+        key.is_open = False
+        self._decline(key.job, why)
+
+
+class _Questions:
+    """The messages that a page is about to send."""
+
+    def __init__(self, pages: ReadPages) -> None:
+        self._pages = pages
+        self._open: dict[NodeId, _Question] = {}
+
+    def ask(self, node: NodeId, key: _Key, version_only: bool) -> None:
+        question = self._open.get(node)
+        if question is None or len(question.keys) == KEYS_MAX:
+            if question is not None:
+                question.send()
+            question = self._open[node] = _Question(self._pages, node)
+        question.keys.append(key)
+        question.version_only.append(version_only)
+
+    def send(self) -> None:
+        for question in self._open.values():
+            question.send()
+
+
+class _Question:
+    """Reads of one epoch from one peer. They share a timer, and are one sample of its latency."""
+
+    def __init__(self, pages: ReadPages, node: NodeId) -> None:
+        self._pages = pages
+        self._node = node
+        self._is_overdue = False
+        self.keys: list[_Key] = []
+        self.version_only: list[bool] = []
+
+    def send(self) -> None:
+        env, jobs = self._pages.env, [key.job for key in self.keys]
+        self._sent_s = env.stopwatch_s()
+        patience_s = max(self._pages.latencies.p95_s(self._node), TIMER_S_MIN)
+        self._timer = env.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
+        env.deadlines.add(self, min([job.deadline_s for job in jobs]))
+        epoch = self.keys[0].route.epoch
+        request = ReplicaGets([job.encoded for job in jobs], self.version_only, epoch)
+        env.send(self._node, request, env.replica_timeout_s, self._on_reply)
+
+    def _ring(self, due_s: float) -> None:
+        pages = self._pages
+        if due_s - pages.env.stopwatch_s() > TIMER_S_MIN / 4:
+            self._timer = pages.env.loop.call_later(TIMER_S_MIN, self._ring, due_s)
+            return
+        self._is_overdue, questions = True, _Questions(pages)
+        pages.latencies.overdue(self._node)
+        for key in self.keys:
+            if key.is_open:
+                pages.hedge(key, self._node, questions)
+        questions.send()
+
+    def expire(self) -> None:
+        """The time of a job is up. Alone, each has its own deadline."""
+        for key in self.keys:
+            if key.is_open:
+                self._pages.hand_over(key, Reason.LATE, needs_object=False)
+
+    def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        pages, env = self._pages, self._pages.env
+        self._timer.cancel()
+        env.deadlines.remove(self)
+        if not is_answer(reply, len(self.keys)):
+            # A peer that refuses quickly is not a quick one.
+            pages.latencies.answered(node, env.replica_timeout_s, was_overdue=self._is_overdue)
+            self._failed(
+                reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
+            )
+            return
+        came_s, skipped, decided = env.stopwatch_s(), reply.skipped, []
+        pages.latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
+        for at, (key, data) in enumerate(zip(self.keys, reply.data, strict=True)):
+            if key.of_all is not None:
+                key.of_all.ask(node) if at in skipped else key.of_all.on_reply(node, Held(data))
+            elif not key.is_open:
+                continue
+            elif at in skipped:
+                pages.leave(key, Reason.LARGE)
+            else:
+                clock: bytes | None = data
+                if not self.version_only[at]:
+                    key.state, clock = data, _clock_in(data)
+                if not key.answers:
+                    key.clock = clock
+                key.answers[node] = data, came_s
+                if clock is None or clock != key.clock or not (data or key.job.read.notfound_ok):
+                    pages.hand_over(key, Reason.DIFFER, needs_object=False)
+                elif len(key.answers) > len(key.choice.witnesses) and key.state is not None:
+                    decided.append(key)
+        pages.decided(decided)
+
+    def _failed(self, error: DynamoError) -> None:
+        for key in self.keys:
+            if key.is_open:
+                self._pages.hand_over(key, Reason.FAILED, needs_object=self._node in key.sources)
+            if key.of_all is not None:
+                key.of_all.on_reply(self._node, error)
+
+
+def _clock_in(state: bytes) -> bytes | None:
+    try:
+        return clock_of(state)
+    except CodecError:
+        return None

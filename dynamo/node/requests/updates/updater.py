@@ -1,4 +1,4 @@
-"""Coordinates the updates of data types.
+"""The steps of an update of a data type. A page takes 1 to 4, if they need nothing more.
 
 1. A primary coordinates. For an *ordered* update it is the first that can be reached, even if this
    node is a primary too. One node then orders the key's updates, so their results follow from each
@@ -19,192 +19,132 @@
 An update is never repeated, because an increment would count twice.
 """
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from typing import Final, Protocol
+from operator import attrgetter
+from typing import Final
 
-from dynamo.core.codec import clock_of
 from dynamo.core.datatypes import updates
-from dynamo.core.datatypes.operations import Remove, Update, names_an_instant
-from dynamo.core.datatypes.versions import pack
+from dynamo.core.datatypes.operations import Remove, Update, has_one_winner, names_an_instant
 from dynamo.core.expiry import NEVER_MS
-from dynamo.core.ids import Actor, Key, decode_key
-from dynamo.core.quorum import ReadQuorum, reads_all_writes
+from dynamo.core.ids import Actor
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, reads_all_writes
 from dynamo.core.siblings import Siblings, join_contexts
-from dynamo.errors import (
-    BadRequest,
-    DynamoError,
-    OutcomeUnknown,
-    QuorumError,
-    RequestError,
-)
-from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.requests.environment import Environment
-from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.updates.client_update import Applied, ClientUpdate
-from dynamo.node.requests.writes.version_generator import VersionGenerator
-from dynamo.node.requests.writes.write_pages import PagedWrite
-from dynamo.node.requests.writes.writer import Writer
-from dynamo.rpc.messages.replicas import UpdateDone
+from dynamo.node.requests.job import AnyJob, Job
 
 SETTLING_S_MAX: Final = 0.25
 """For a read of all primaries that an update can do without."""
 
 
-class Get(Protocol):
-    """`Coordinator.get`."""
+def quorums_for(
+    update: Update, read: ReadQuorum, write: WriteQuorum
+) -> tuple[ReadQuorum, WriteQuorum]:
+    """What an update needs, if its client has asked for these quorums."""
+    if any(map(has_one_winner, update.operations)):
+        majority = write.n // 2 + 1
+        read = replace(read, pr=max(read.pr, majority))
+        write = replace(write, pw=max(write.pw, majority))
+    if not read.notfound_ok:  # a key that is nowhere is made
+        read = replace(read, notfound_ok=True)
+    return read, write
 
-    async def __call__(
-        self, key: Key, quorum: ReadQuorum, *, timeout_s: float, trace: Trace | None = None
-    ) -> Siblings:
-        """The merged state of a key."""
-        ...
+
+def begin_read(env: Environment, job: AnyJob) -> None:
+    """Note the times that count from the start of an update's read."""
+    job.sends_until_s = env.loop.time() + env.stragglers_s_max
+    job.settled_ms = env.time.passed_ms() - updates.SETTLED_MS
 
 
-class Updater:
-    """Coordinates or forwards updates."""
+def may_settle(env: Environment, job: AnyJob) -> bool:
+    """With a loose quorum, only a read of all primaries settles an expired life.
 
-    def __init__(
-        self,
-        env: Environment,
-        view: ClusterView,
-        time: ClusterTime,
-        writer: Writer,
-        versions: VersionGenerator,
-        get: Get,
-        bytes_max: int,
-    ) -> None:
-        """`bytes_max` limits a value, and each message about it."""
-        self._env = env
-        self._view = view
-        self._time = time
-        self._writer = writer
-        self._versions = versions
-        self._get = get
-        self._bytes_max = bytes_max
-        self._clock_s = env.loop.time
+    Returns whether `settle` has to follow the read.
+    """
+    if reads_all_writes(job.read, job.write) or env.view.level < 3:
+        return False
+    primaries = env.view.preference_list(job.encoded, job.write.n).primaries
+    if env.view.reachable.issuperset(primaries) and updates.expires_by(job.state, job.settled_ms):
+        return True
+    job.settled_ms = 0
+    return False
 
-    async def update(self, request: ClientUpdate) -> Applied:
-        """Coordinate here or at a primary. For errors see `Coordinator.update`."""
-        route = self._writer.route_of(request)
-        if request.is_ordered or not route.is_coordinator(self._env.me):
-            if (size := len(pack(request.update))) > self._bytes_max:
-                raise BadRequest(f"the update has {size} bytes, the most is {self._bytes_max}")
-            if answer := await self._writer.forward(request, route):
-                return request.applied(*answer)
-        return await self._coordinate(request)
 
-    async def forwarded(self, request: ClientUpdate) -> UpdateDone:
-        """Coordinate an update that a peer forwarded."""
-        done, receipt = await self._writer.with_receipt(request, self._coordinate(request))
-        return UpdateDone(done.acks, pack(done.results), done.clock, receipt)
+async def settle(env: Environment, job: AnyJob, until_s: float) -> None:
+    """Add what all primaries hold, or else settle nothing."""
+    n = min(job.read.n, len(env.view.preference_list(job.encoded, job.write.n).primaries))
+    until_s = min(until_s, env.loop.time() + SETTLING_S_MAX)
+    try:
+        job.state = job.state.merge(await read_again(job, replace(job.read, r=n, pr=n), until_s))
+    except RequestError:
+        job.settled_ms = 0
 
-    async def _coordinate(self, request: ClientUpdate) -> Applied:
-        writer = self._writer
-        writer.check_route(writer.route_of(request), request.quorum, request.trace)
-        began_s, settled_ms = self._clock_s(), self._time.passed_ms() - updates.SETTLED_MS
-        until_s = min(request.deadline_s, began_s + self._env.stragglers_s_max)
-        found = await self._read_before(request, until_s)
-        if not reads_all_writes(request.read, request.quorum) and self._view.level >= 3:
-            found, settled_ms = await self._settled(request, found, settled_ms, until_s)
-        applied, updated, actor = await self._write(request, found, began_s, settled_ms)
-        if updated.has_won:
-            await self._confirm(request, updated, actor)
-        if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
-            raise OutcomeUnknown("the new expiry was stored only after the old one had passed")
-        return applied
 
-    async def _write(
-        self, request: ClientUpdate, found: Siblings, read_s: float, settled_ms: int
-    ) -> tuple[Applied, updates.Updated, Actor]:
-        """Steps 3 and 4, with what a read has found that began at `read_s`."""
-        env, writer, time, update = self._env, self._writer, self._time, request.update
-        sends_until_s = read_s + env.stragglers_s_max
-        await writer.fetch(request.key, min(request.deadline_s, sends_until_s))
-        updated, minted_by, is_changed = updates.Updated(found, []), Actor(b""), False
+async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
+    """Add what all replicas hold that can be reached, if the client has seen more than R of them.
 
-        def change(held: Siblings, actor: Actor, floor: int) -> Siblings:
-            nonlocal updated, minted_by, is_changed
-            before = held.merge(found)
-            needs_time = time.doubt and (
-                updates.expires_by(before, NEVER_MS)
-                or any(map(names_an_instant, update.operations))
-            )
-            now_ms = time.sure_ms() if needs_time else time.now_ms()
-            read_at_ms = now_ms - round(1000 * (self._clock_s() - read_s))
-            moment = updates.Moment(now_ms, read_at_ms, settled_ms, self._view.level)
-            updated = updates.state_after_update(
-                before, actor, floor, update, moment, self._bytes_max
-            )
-            minted_by, is_changed = actor, updated.state is not before
-            return updated.state
-
-        detached = partial(self._versions.change_detached, request.key, change)
-        route, done = writer.route_of(request), env.loop.create_future()
-        paged = PagedWrite(request, route, sends_until_s, change, detached, done)
-        writer.pages.add(paged)
-        try:
-            acks = await writer.pages.until_met(paged)
-        except DynamoError as error:
-            error.definite |= not is_changed
-            raise
-        return Applied(acks, updated.results, clock_of(paged.state)), updated, minted_by
-
-    async def _settled(
-        self, request: ClientUpdate, found: Siblings, settled_ms: int, until_s: float
-    ) -> tuple[Siblings, int]:
-        """With a loose quorum, only a read of all primaries settles an expired life."""
-        primaries = self._writer.route_of(request).preference.primaries
-        if self._view.reachable.issuperset(primaries) and updates.expires_by(found, settled_ms):
-            n = min(request.read.n, len(primaries))
-            until_s = min(until_s, self._clock_s() + SETTLING_S_MAX)
-            with suppress(RequestError):
-                of_all = await self._read(request, replace(request.read, r=n, pr=n), until_s)
-                return found.merge(of_all), settled_ms
-        return found, 0
-
-    async def _read_before(self, request: ClientUpdate, until_s: float) -> Siblings:
-        """What R replicas hold, or all that can be reached if the client has seen more.
-
-        Only a removal needs its context to be seen. All else is concurrent with what is missed.
-        """
-        found = await self._read(request, request.read, until_s, request.trace)
-        update = request.update
-        removes = update.context and any(type(one) is Remove for one in update.operations)
-        needed = (update.context or {}) if removes else {}
-        wanted = join_contexts(request.known, needed)
-        if not wanted or found.clock().has_seen(wanted):
-            return found
-        reachable = len(self._writer.route_of(request).slots)
-        everywhere = replace(request.read, r=min(reachable, request.read.n))
-        with suppress(QuorumError):
-            found = found.merge(await self._read(request, everywhere, until_s))
-        if found.clock().has_seen(needed):
-            return found
+    Only a removal needs its context to be seen. All else is concurrent with what is missed.
+    """
+    update = job.change
+    assert isinstance(update, Update)
+    removes = update.context and any(type(one) is Remove for one in update.operations)
+    needed = (update.context or {}) if removes else {}
+    wanted = join_contexts(job.known or {}, needed)
+    if not wanted or job.state.clock().has_seen(wanted):
+        return
+    reachable = len(env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy).slots)
+    everywhere = replace(job.read, r=min(reachable, job.read.n))
+    with suppress(QuorumError):
+        job.state = job.state.merge(await read_again(job, everywhere, until_s))
+    if not job.state.clock().has_seen(needed):
         unseen = RequestError(
             "no replica that can be reached has seen this context; read the key again"
         )
         unseen.definite = True
         raise unseen
 
-    async def _confirm(self, request: ClientUpdate, won: updates.Updated, actor: Actor) -> None:
-        """Check that no other actor has written the key meanwhile, and mark the claim as won."""
-        read_s = self._clock_s()
-        try:
-            found = await self._read(request, request.read, request.deadline_s)
-            others = {one: counter for one, counter in found.seen().items() if one != actor}
-            if not won.state.clock().has_seen(others):
-                raise OutcomeUnknown("another node has written the key at the same time")
-            if won.confirm is not None:
-                second = replace(request, update=Update((won.confirm,)), trace=None)
-                await self._write(second, found, read_s, 0)
-        except DynamoError as error:
-            raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
 
-    async def _read(
-        self, request: ClientUpdate, quorum: ReadQuorum, until_s: float, trace: Trace | None = None
-    ) -> Siblings:
-        timeout_s = max(until_s - self._clock_s(), 0.0)
-        return await self._get(decode_key(request.key), quorum, timeout_s=timeout_s, trace=trace)
+def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: int) -> Siblings:
+    """The state of a key after an update, which has read `job.state`. It may be called twice."""
+    time, update, before = env.time, job.change, held.merge(job.state)
+    assert isinstance(update, Update)
+    needs_time = time.doubt and (
+        updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
+    )
+    now_ms = time.sure_ms() if needs_time else time.now_ms()
+    since_read_s = env.loop.time() - (job.sends_until_s - env.stragglers_s_max)
+    moment = updates.Moment(
+        now_ms, now_ms - round(1000 * since_read_s), job.settled_ms, env.view.level
+    )
+    job.updated = updated = updates.state_after_update(
+        before, actor, floor, update, moment, env.state_bytes_max
+    )
+    job.minted_by = None if updated.state is before else actor
+    return updated.state
+
+
+async def confirm(
+    env: Environment, job: AnyJob, write: Callable[[AnyJob], Awaitable[None]]
+) -> None:
+    """Check that no other actor has written the key meanwhile, and mark the claim as won."""
+    won, sends_until_s = job.updated, env.loop.time() + env.stragglers_s_max
+    assert won is not None, "it has won"
+    try:
+        found = await (second := read_again(job, job.read, job.deadline_s))
+        others = {one: counter for one, counter in found.seen().items() if one != job.minted_by}
+        if not won.state.clock().has_seen(others):
+            raise OutcomeUnknown("another node has written the key at the same time")
+        if won.confirm is not None:
+            second.change, second.write = Update((won.confirm,)), job.write
+            second.sends_until_s = sends_until_s
+            await write(second)
+    except DynamoError as error:
+        raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
+
+
+def read_again(job: AnyJob, quorum: ReadQuorum, until_s: float) -> Job[Siblings]:
+    """A further read for a write. It is no request of a client."""
+    state = attrgetter("state")
+    return Job(job.begins, state, job.key, job.encoded, until_s, read=quorum, is_counted=False)

@@ -1,18 +1,22 @@
 """Forwards writes to a primary of their key, which coordinates them.
 
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
-the key's clock.
+the key's clock. A page makes the first attempt; whatever else than success comes of it, the job
+takes as the answer to its own first attempt.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from typing import Any
 
-from msgspec import Struct
-
-from dynamo.core.codec import decode_siblings, decode_value
+from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import decode_clock, encode_context
+from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.versions import pack, unpacker
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import N_MAX
 from dynamo.core.receipts import Account
-from dynamo.core.siblings import Siblings
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -22,63 +26,72 @@ from dynamo.errors import (
     Overloaded,
     PeerError,
     PlacementAhead,
+    PlacementPassed,
     QuorumError,
 )
-from dynamo.node.peers.epochs import Epochs
-from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done_co
-from dynamo.node.stats import Counters
-from dynamo.rpc.messages.replicas import PutDone
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.writes.version_generator import Store
+from dynamo.rpc.messages.base import Request
+from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
 
-
-class Written(Struct, frozen=True):
-    """The result of a write that met its quorum.
-
-    Attributes:
-        acks: number of nodes that had stored it by then.
-        state: the state of the key at the coordinator, if the client wants it.
-    """
-
-    acks: int
-    state: Siblings | None
+_unpack_results = unpacker(list[Result], "the results of an update")
 
 
 class Forwarding:
     """Sends writes to other nodes, which coordinate them."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        epochs: Epochs,
-        read_back: Callable[[ClientWrite], Awaitable[Siblings]],
-        counters: Counters,
-        clock_s: Callable[[], float],
-        stopwatch_s: Callable[[], float],
+    def __init__(self, env: Environment, accept: Accept, decline: Decline) -> None:
+        self._env = env
+        self._accept = accept
+        self._decline = decline
+
+    def begin(self, job: AnyJob, route: Route, node: NodeId) -> None:
+        """Forward a write of a page to the first node of `coordinators_before`."""
+        env = self._env
+        if (remaining_s := job.deadline_s - env.loop.time()) <= 0 or job.on_done is None:
+            self._decline(job, Reason.LATE)
+            return
+        message = self._message(job, node, route.epoch)
+        env.send(node, message, remaining_s, partial(self._answered, job, route))
+
+    def _answered(
+        self, job: AnyJob, route: Route, node: NodeId, reply: PutDone | UpdateDone | DynamoError
     ) -> None:
-        """Forward nothing yet.
+        if not isinstance(reply, DynamoError):
+            with suppress(OutcomeUnknown):
+                _take(job, node, reply)
+                if job.written or not job.return_state:
+                    self._accept([job])
+                    return
+        if not (isinstance(reply, PeerError) and reply.definite):  # the job waits for a dial
+            job.route, job.answer = route, reply
+        self._decline(job, Reason.FAILED)
 
-        Args:
-            me: this node.
-            epochs: sends requests to other nodes.
-            read_back: reads the key of a write from enough replicas to find the write.
-            counters: count forwarded writes.
-            clock_s: the loop's clock.
-            stopwatch_s: an exact clock, for receipts.
+    async def forward(self, job: AnyJob, route: Route) -> bool:
+        """Offer a write to the primaries that come before this node, in their order.
+
+        Returns False if certainly none has tried, so that this node has to coordinate it.
         """
-        self._me = me
-        self._epochs = epochs
-        self._read_back = read_back
-        self._counters = counters
-        self._clock_s = clock_s
-        self._stopwatch_s = stopwatch_s
+        env = self._env
+        while True:
+            try:
+                is_done = await self._to_one_of(job, route)
+            except PlacementPassed:  # nothing was stored
+                await env.catch_up(route, job.deadline_s)
+            except QuorumError as error:
+                if error.definite and route.is_coordinator(env.me):  # it may reach more replicas
+                    return False
+                raise
+            else:
+                if is_done or route.epoch == env.view.ring.epoch:
+                    return is_done
+            route = env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
+            if route.is_coordinator(env.me):
+                return False
 
-    async def to_one_of(
-        self, primaries: Sequence[NodeId], put: AnyWrite[Done_co], epoch: int
-    ) -> tuple[NodeId, Done_co] | None:
-        """Forward the write to the first primary that can coordinate it.
-
-        Returns that primary and its answer, or None if certainly no primary has tried. If a primary
-        reaches too few replicas, the next one is asked, because it may reach more. `epoch` is that
-        of the placement in which these are the primaries.
+    async def _to_one_of(self, job: AnyJob, route: Route) -> bool:
+        """If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
         Raises:
             PlacementPassed: the key has other primaries by now; nothing was stored.
@@ -89,9 +102,10 @@ class Forwarding:
         """
         overloaded: Overloaded | None = None
         too_few: QuorumError | None = None
-        for node in primaries:
+        for node in coordinators_before(self._env.me, route):
             try:
-                done = await self._to(node, put, epoch)
+                if await self._to(job, node, route.epoch):
+                    return True
             except Overloaded as error:
                 if overloaded is not None:
                     raise
@@ -100,82 +114,78 @@ class Forwarding:
                 if not error.definite:
                     raise
                 too_few = error
-            else:
-                if done is not None:
-                    return node, done
         if refused := overloaded or too_few:
             raise refused
-        return None
+        return False
 
-    async def _to(self, node: NodeId, put: AnyWrite[Done_co], epoch: int) -> Done_co | None:
-        """Forward the write to `node`. None if it cannot be reached or does not serve."""
-        self._counters.coord_redirs += 1
-        sent_s = self._stopwatch_s()
-        remaining_s = put.deadline_s - self._clock_s()
-        if remaining_s <= 0:
-            raise DeadlineExceeded(definite=True)
-        put.account = lambda: Account(coordinator=node, forwarded_by=self._me)
-        if put.trace is not None:
-            put.trace.forwarded(node, self._me)
-        try:
-            reply = await self._epochs.call(node, put.message(epoch), remaining_s)
-        except PlacementAhead:
-            return None
-        except PeerError as error:
-            if error.definite:
-                return None
-            if self._clock_s() >= put.deadline_s:
-                raise DeadlineExceeded from error
-            raise OutcomeUnknown(
-                f"the connection to {node}, which coordinated the write, was lost"
-            ) from error
-        except DynamoError as error:
-            self._note_receipt(put, node, error.receipt, sent_s)
-            if isinstance(error, NotReady):
-                return None
-            error.receipt = ""  # the trace has it, checked; this one must not reach the client
-            raise
-        self._note_receipt(put, node, reply.receipt, sent_s)
-        return reply
+    async def _to(self, job: AnyJob, node: NodeId, epoch: int) -> bool:
+        """Forward the write to `node`. False if it cannot be reached or does not serve."""
+        env = self._env
+        reply: Any = job.answer
+        job.answer = None
+        if reply is None:
+            sent_s, remaining_s = env.stopwatch_s(), job.deadline_s - env.loop.time()
+            if remaining_s <= 0:
+                raise DeadlineExceeded(definite=True)
+            message: Request[Any] = self._message(job, node, epoch)
+            try:
+                reply = await env.epochs.call(node, message, remaining_s)
+            except DynamoError as error:
+                reply = error.with_traceback(None)
+            if job.trace is not None:
+                job.trace.receipt_came(node, env.me, reply.receipt, env.stopwatch_s() - sent_s)
+        if not isinstance(reply, DynamoError):
+            _take(job, node, reply)
+            return True
+        is_lost = isinstance(reply, PeerError)
+        if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
+            return False
+        if is_lost and env.loop.time() >= job.deadline_s:
+            raise DeadlineExceeded
+        if is_lost:
+            raise OutcomeUnknown(f"the connection to {node}, which coordinated the write, was lost")
+        reply.receipt = ""  # the trace has it, checked; this one must not reach the client
+        raise reply
 
-    def _note_receipt(
-        self, put: AnyWrite[Done_co], node: NodeId, receipt: str, sent_s: float
-    ) -> None:
-        if put.trace is not None:
-            put.trace.receipt_came(node, self._me, receipt, self._stopwatch_s() - sent_s)
-
-    async def written(self, put: ClientWrite, node: NodeId, reply: PutDone) -> Written:
-        """The result of a write that `node` has coordinated.
-
-        Raises:
-            OutcomeUnknown: the state that the client wants cannot be had.
-        """
-        acks = min(max(reply.acks, 0), N_MAX)
-        if not put.return_state:
-            return Written(acks, None)
-        if reply.state:
-            return Written(acks, readable(reply.state, node, acks))
-        try:
-            return Written(acks, await self._read_back(put))
-        except DynamoError as error:
-            doubt = OutcomeUnknown(f"{node} stored the write, but cannot return the key")
-            doubt.acks = acks
-            raise doubt from error
+    def _message(self, job: AnyJob, node: NodeId, epoch: int) -> ForwardPut | ForwardUpdate:
+        """Note an attempt, and make its message; `forwarded.py` has the inverse."""
+        me, change, w = self._env.me, job.change, job.write
+        self._env.counters.coord_redirs += 1
+        job.account = partial(Account, coordinator=node, forwarded_by=me)
+        if job.trace is not None:
+            job.trace.forwarded(node, me)
+        key, is_traced = job.encoded, job.trace is not None
+        quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
+        if isinstance(change, Store):
+            context = encode_context(change.context) if change.context else b""
+            policy, returns = change.conflicts, job.return_state
+            return ForwardPut(key, change.value, context, quorum, policy, returns, is_traced, epoch)
+        known, r = encode_context(job.known) if job.known else b"", job.read
+        return ForwardUpdate(key, pack(change), known, r.needed, r.pr, quorum, is_traced, epoch)
 
 
-def readable(state: bytes, coordinator: NodeId, acks: int) -> Siblings:
-    """Decode the state after a write that met its quorum.
+def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
+    """The nodes that can coordinate a write from their own copies, up to this one."""
+    newcomers = route.preference.newcomers
+    nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]
+    return [*takewhile(me.__ne__, nodes)]
+
+
+def _take(job: AnyJob, node: NodeId, reply: PutDone | UpdateDone) -> None:
+    """Give a job the answer of the node that has coordinated it.
 
     Raises:
-        OutcomeUnknown: the state or one of its values does not decode. Not a `CodecError`, which
-            would mean that nothing was stored.
+        OutcomeUnknown: it makes no sense. A `CodecError` would mean that nothing was stored.
     """
+    job.acks = min(max(reply.acks, 0), N_MAX)
+    if isinstance(reply, PutDone):
+        job.written = reply.state
+        return
+    assert isinstance(job.change, Update), "the reply fits its request"
     try:
-        decoded = decode_siblings(state)
-        for _, value in decoded.dots():
-            decode_value(value)
+        decode_clock(reply.clock)
+        job.clock, job.results = reply.clock, _unpack_results(reply.results)
+        if len(job.results) != len(job.change.operations):
+            raise CodecError(f"{len(job.results)} results")
     except CodecError as error:
-        doubt = OutcomeUnknown(f"{coordinator} stored the write, but its answer makes no sense")
-        doubt.acks = acks
-        raise doubt from error
-    return decoded
+        raise OutcomeUnknown(f"{node} stored the update, but its answer makes no sense") from error

@@ -14,15 +14,16 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 
+from msgspec import Struct
+
 from dynamo.core.codec import encode_siblings
 from dynamo.core.conflicts import apply_policy, state_after_write
 from dynamo.core.expiry import expired_dots
 from dynamo.core.ids import Actor, decode_key
 from dynamo.core.quorum import Conflicts
-from dynamo.core.siblings import Siblings, join_contexts
+from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.touches import is_touch, state_after_touch
 from dynamo.errors import BadRequest, NotReady, StorageError
-from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.node.requests.writes.detached_actors import DetachedActors
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore, Update
@@ -37,6 +38,18 @@ and each replica sends all of it."""
 PAUSE_S_MIN = 1.0
 PAUSE_S_MAX = 300.0
 """How long the own copy is not written after a failure. Doubles with each further failure."""
+
+
+class Store(Struct):
+    """The change of a put, a touch or a delete: `value` replaces what `context` covers.
+
+    Key and value are encoded.
+    """
+
+    key: bytes
+    value: bytes
+    context: Context
+    conflicts: Conflicts
 
 
 class VersionGenerator:
@@ -80,7 +93,7 @@ class VersionGenerator:
         self._paused_until_s = -math.inf
         self._pause_s = PAUSE_S_MIN
 
-    def state_after(self, put: ClientWrite, state: Siblings, actor: Actor, floor: int) -> Siblings:
+    def state_after(self, put: Store, state: Siblings, actor: Actor, floor: int) -> Siblings:
         """The `Update` of the own copy by a write.
 
         Raises:
@@ -133,7 +146,7 @@ class VersionGenerator:
                 self._detached.forget(key)
         return states
 
-    def detached(self, put: ClientWrite, check: Callable[[bytes], None]) -> bytes:
+    def detached(self, put: Store, check: Callable[[bytes], None]) -> bytes:
         """Make a detached write. Returns its encoded state, including earlier detached writes.
 
         Args:
@@ -204,7 +217,7 @@ class VersionGenerator:
         """A node that could not be reached returned."""
         self._detached.forget_all()
 
-    def _check_size(self, put: ClientWrite, state: Siblings, after: Siblings) -> None:
+    def _check_size(self, put: Store, state: Siblings, after: Siblings) -> None:
         siblings = len(after)
         size = len(put.value)
         if siblings > 1:

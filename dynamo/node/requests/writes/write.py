@@ -1,7 +1,6 @@
 """Coordinates one write: sends it to replicas, counts answers, replaces nodes that fail.
 
-The request waits for one future; the replies arrive as callbacks and update the tally. A task and a
-future for each replica would cost more than the rest of the write.
+Most writes need none of this, and come here only if something is unusual (`write_pages.py`).
 
 A write continues after its answer, so that it reaches N nodes and not only W: later replies still
 count, and a primary that fails late is still replaced by a stand-in. If there is no stand-in left,
@@ -68,7 +67,6 @@ class Write:
         check_room: CheckRoom,
         replaces_until_s: float,
         notes: Notes | None = None,
-        done: asyncio.Future[None] | None = None,
     ) -> None:
         """Send nothing yet.
 
@@ -82,7 +80,6 @@ class Write:
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and forgotten since.
             notes: the record for the receipt, if the client wants one.
-            done: the future to resolve, if the request waits for one already.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
@@ -104,10 +101,10 @@ class Write:
         self._is_definite = True
         self._bad_request: BadRequest | None = None
         self._is_passed = False
-        self._epoch = route.epoch
+        self.route = route
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
         self._tally = tally_of(route, quorum)
-        self.done = env.loop.create_future() if done is None else done
+        self.done: asyncio.Future[None] = env.loop.create_future()
 
     @property
     def acks(self) -> int:
@@ -142,7 +139,7 @@ class Write:
         self._state = state
         if self._notes is not None:
             self._note_start(self._notes)
-        env, request = self._env, ReplicaPut(self._key, state, "", self._epoch)
+        env, request = self._env, ReplicaPut(self._key, state, "", self.route.epoch)
         for node, stands_in_for in self._waiting.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
@@ -150,6 +147,13 @@ class Write:
                 env.send(node, request, env.replica_timeout_s, self.on_reply)
         if len(self._waiting) < len(self._preference.primaries):
             self._keep_hints_for_unplaced()
+
+    def take_over(self, state: bytes, began_s: float, stored: Replies) -> None:
+        """Instead of `start`: continue a write that a page has sent, and some nodes have stored."""
+        self._state, self._began_s = state, began_s
+        for node in self._waiting.keys() & stored.keys():
+            self._replies[node] = stored[node]
+            self._tally.succeeded(node)
 
     def _note_start(self, notes: Notes) -> None:
         notes.of_version(clock_of(self._state))
@@ -163,7 +167,7 @@ class Write:
                 self._keep_hint(primary)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
-        request = ReplicaPut(self._key, self._state, stands_in_for, self._epoch)
+        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch)
         self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:

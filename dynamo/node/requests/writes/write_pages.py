@@ -1,248 +1,288 @@
-"""Makes the writes that this node coordinates. Those of one turn of the loop share a page.
+"""Gives writes their dots, stores them and sends them. Those of a page share one commit.
 
-A page is one commit here, whether its writes come from single requests, from a bulk request or from
-peers. Each of them is a `Write` with its own tally, stand-ins and hints; `peers/put_batches.py`
-joins their messages. If a page cannot begin, nothing was stored, and each of its writes begins as a
-page of one, which finds its own error.
+If all primaries can be reached and any W of them will do, a page sends one message to each and
+counts their answers. At the first failure or deadline it makes a `Write` for each key, tells it
+the answers so far, and leaves stand-ins, hints and errors to that. So a write that has begun is
+never made again. If a page cannot begin, nothing was stored, and each job finds its own error.
 """
 
-import asyncio
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
-from typing import Any, Final
-
-from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
+from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, PlacementPassed
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.epochs import Epochs
-from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.environment import Environment, catch_up
-from dynamo.node.requests.writes.client_write import AnyWrite
-from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
+from dynamo.node.requests.tracing import Replies, untraced_account
+from dynamo.node.requests.updates import updater
+from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.write import Write
+from dynamo.rpc.messages.base import Done, Reply
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import Update
 
 log = logging.getLogger(__name__)
 
-PAGE_KEYS_MAX: Final = 256
-"""So many keys take the event loop for about 10 ms."""
-
-
-class PagedWrite(Struct, eq=False):
-    """A write on its way through a page.
-
-    Attributes:
-        route: the nodes to ask.
-        sends_until_s: loop time after which its state must not be sent any more.
-        update: changes the own copy, if this node is a primary. It may be called twice.
-        detached: makes the state otherwise; see `VersionGenerator`.
-        done: as of a `Write`. A write that is cancelled or expires before its page is not made.
-        write: its last attempt.
-        state: encoded; empty until it has its dot, and if an update left a missing key missing.
-    """
-
-    put: AnyWrite[Any]
-    route: Route
-    sends_until_s: float
-    update: Update
-    detached: Callable[[Callable[[bytes], None]], bytes]
-    done: asyncio.Future[None]
-    write: Write | None = None
-    state: bytes = b""
-
-    def expire(self) -> None:
-        """The deadline of the request has passed."""
-        if self.write is not None:
-            self.write.expire()
-        elif not self.done.done():
-            self.done.set_exception(DeadlineExceeded(definite=True))
-
 
 class WritePages:
-    """Gives writes their dots, stores and sends them, and waits for their quorums."""
+    """Makes the writes that this node coordinates, for pages and for jobs alone."""
 
     def __init__(
-        self,
-        env: Environment,
-        view: ClusterView,
-        versions: VersionGenerator,
-        replica: Replica,
-        epochs: Epochs,
+        self, env: Environment, versions: VersionGenerator, accept: Accept, decline: Decline
     ) -> None:
-        self._env = env
-        self._view = view
+        self.env = env
+        self.accept = accept
+        self.decline = decline
         self._versions = versions
-        self._replica = replica
-        self._epochs = epochs
-        self._open: list[PagedWrite] = []
+        self._bytes_max = min(BATCH_BYTES_MAX, env.state_bytes_max)
 
-    def add(self, paged: PagedWrite, *, is_large: bool = False) -> None:
-        """Begin a write at the end of this turn. Await its result in the same turn."""
-        # A large value gains nothing from a page, and a large copy is in memory only now.
-        if is_large or self._replica.fetcher.states:
-            self._begin([paged])
-            return
-        if not self._open:
-            self._env.loop.call_soon(self._begin_open)
-        self._open.append(paged)
-        if len(self._open) == PAGE_KEYS_MAX:
-            self._begin_open()
+    def route_of(self, job: AnyJob) -> Route:
+        """The nodes that a write goes to now."""
+        return self.env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
 
-    async def until_met(self, paged: PagedWrite) -> int:
-        """Wait for the quorum of a write. Returns the number of nodes that have stored it.
+    # -- pages -----------------------------------------------------------------------------------
 
-        Raises:
-            DynamoError: as for `Coordinator.put`.
-        """
-        put, deadlines, is_first = paged.put, self._env.deadlines, True
-        try:
-            while True:
-                deadlines.add(paged, put.deadline_s)
+    def begin(self, jobs: list[AnyJob]) -> None:
+        """Begin the writes of a page, whose routes are of this turn."""
+        env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
+        # A full disk still takes deletes, so they must not share a commit with other writes.
+        is_full, may_wait = len(jobs) > 1 and not env.replica.has_room, fetcher.is_needed
+        page: list[tuple[AnyJob, Route, int | Write]] = []
+        last = None
+        for job in jobs:
+            route, quorum = job.route, job.write
+            assert route is not None, "the page has found it"
+            if now_s >= job.deadline_s or now_s >= job.sends_until_s or job.on_done is None:
+                self.decline(job, Reason.LATE)
+            elif is_full or (may_wait and fetcher.would_wait(job.encoded)):
+                self.decline(job, Reason.LARGE if fetcher.size_bytes(job.encoded) else Reason.DISK)
+            elif not route.is_coordinator(env.me):
+                self.decline(job, Reason.PLACEMENT)
+            else:
+                preference = route.preference
+                is_whole = route.slots is preference.slots and not preference.sets
+                if is_whole and quorum is not last:  # most jobs of a page need the same
+                    last, enough = quorum, fewest(needs_of(quorum, (), (), preference.machines))
+                if is_whole and enough and enough[1] is None and enough[0] <= len(route.slots):
+                    page.append((job, route, enough[0]))
+                    continue
                 try:
-                    await paged.done
+                    page.append((job, route, self.attempt(job, route)))
+                except DynamoError:
+                    self.decline(job, Reason.PLACEMENT)
+        if page:
+            self._commit(page)
+
+    def _commit(self, page: list[tuple[AnyJob, Route, int | Write]]) -> None:
+        """Each job comes with the answers that it needs, or with a `Write` that counts them."""
+        sent, unwritten = [_Sent(self)], []
+        started: list[Write | _Sent] = []
+        changes = [self._change_of(job) for job, _, _ in page]
+        try:
+            states = self._versions.change_own_copies(changes, partial(self._stored, started))
+        except Exception as error:
+            states = []
+            if len(page) == 1:  # to try again would load a node that has too much to do
+                page[0][0].error = error
+        for job, _, _ in page[len(states) :]:
+            self.decline(job, Reason.FAILED)
+        for (job, route, needed), state in zip(page, states, strict=False):
+            job.written, size_bytes = state, len(job.encoded) + len(state)
+            has_won = False
+            if job.updated is not None:
+                job.results, job.clock, has_won = (
+                    job.updated.results,
+                    clock_of(state),
+                    job.updated.has_won,
+                )
+            if not state:
+                unwritten.append(job)
+            elif isinstance(needed, Write):
+                started.append(self._start(job, needed, self.env.me))
+                self.decline(job, Reason.PLACEMENT)
+            elif has_won or size_bytes > self._bytes_max:
+                started.append(self._start(job, self.attempt(job, route), self.env.me))
+                self.decline(job, Reason.CLAIM if has_won else Reason.LARGE)
+            else:
+                if (
+                    len(sent[-1].jobs) == KEYS_MAX
+                    or sent[-1].size_bytes + size_bytes > self._bytes_max
+                ):
+                    sent.append(_Sent(self))
+                sent[-1].add(job, route, needed, size_bytes)
+        started += [some.send() for some in sent if some.jobs]
+        if unwritten:
+            self.accept(unwritten)
+
+    def _change_of(self, job: AnyJob) -> tuple[bytes, Update]:
+        if isinstance(job.change, Store):
+            return job.encoded, partial(self._versions.state_after, job.change)
+        return job.encoded, partial(updater.apply, self.env, job)
+
+    def _stored(self, started: list["Write | _Sent"], error: DynamoError | None) -> None:
+        outcome = self.env.replica.outcome(error)
+        for one in started:
+            one.on_reply(self.env.me, outcome)
+
+    # -- alone -----------------------------------------------------------------------------------
+
+    def begin_alone(self, job: AnyJob) -> None:
+        """Begin a write from the own copy, or else detached. `until_met` follows in this turn."""
+        env, versions = self.env, self._versions
+        if env.loop.time() >= min(job.deadline_s, job.sends_until_s):
+            raise DeadlineExceeded(definite=True)
+        job.route = route = self.route_of(job)
+        write, change = self.attempt(job, route), self._change_of(job)
+        started: list[Write | _Sent] = []
+        states = route.is_coordinator(env.me) and versions.change_own_copies(
+            [change], partial(self._stored, started)
+        )
+        if states:
+            job.written = states[0]
+        elif isinstance(job.change, Store):
+            job.written = versions.detached(job.change, write.check)
+        else:
+            job.written = versions.change_detached(*change, write.check)
+        if job.written:
+            started.append(self._start(job, write, env.me if states else None))
+
+    async def until_met(self, job: AnyJob) -> None:
+        """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
+        env, is_first = self.env, True
+        try:
+            while (write := job.writing) is not None:
+                env.deadlines.add(write, job.deadline_s)
+                try:
+                    await write.done
+                    job.acks = write.acks
                     break
                 except PlacementPassed:
                     is_first = False
                 finally:
-                    deadlines.remove(paged)
+                    env.deadlines.remove(write)
                 # The replicas have changed. The new ones get the same state, with the same dot.
-                await catch_up(self._epochs, paged.route, min(put.deadline_s, paged.sends_until_s))
-                paged.route, paged.done = self.route_of(put), self._env.loop.create_future()
-                self._attempt(paged).start(paged.state, stored_by=None)
+                await env.catch_up(write.route, min(job.deadline_s, job.sends_until_s))
+                self._start(job, self.attempt(job, self.route_of(job)), None)
         except DynamoError as error:
-            if paged.state:
-                is_nowhere = is_first and error.definite
-                error.definite = is_nowhere and self._versions.take_back(put.key, paged.state)
+            is_nowhere = is_first and error.definite
+            error.definite = is_nowhere and self._versions.take_back(job.encoded, job.written)
             raise
-        if not paged.state or paged.write is None:
-            return 0
-        if put.trace is not None:
-            put.trace.write_is_met()
-        return paged.write.acks
+        if job.written and job.trace is not None:
+            job.trace.write_is_met()
 
-    def route_of(self, put: AnyWrite[Any]) -> Route:
-        """The nodes that a write goes to now."""
-        return self._view.route(put.key, put.quorum.n, sloppy=put.quorum.sloppy)
-
-    def _begin_open(self) -> None:
-        page, self._open = self._open, []
-        self._begin(page)
-
-    def _begin(self, page: list[PagedWrite]) -> None:
-        me, now_s, epoch = self._env.me, self._env.loop.time(), self._view.ring.epoch
-        own: list[PagedWrite] = []
-        for paged in page:
-            if now_s >= paged.put.deadline_s or now_s >= paged.sends_until_s:
-                paged.expire()
-            if paged.done.done():
-                continue
-            if paged.route.epoch != epoch:
-                paged.route = self.route_of(paged.put)
-            if paged.route.is_coordinator(me):
-                own.append(paged)
-            else:
-                self._begin_detached(paged)
-        # A full disk still takes deletes, so they must not share a commit with other writes.
-        if len(own) > 1 and self._replica.has_room:
-            own = own[self._begin_own(own) :]
-        for paged in own:
-            if not self._begin_own([paged]):
-                self._begin_detached(paged)
-
-    def _begin_own(self, page: list[PagedWrite]) -> int:
-        """Change the own copies in one commit. Returns how many writes have begun or failed."""
-        started: list[Write] = []
-        try:
-            writes = [*map(self._attempt, page)]
-            updates = [(paged.put.key, paged.update) for paged in page]
-            states = self._versions.change_own_copies(updates, partial(self._stored, started))
-        except Exception as error:  # whatever it is, the request must hear of it
-            if len(page) > 1:
-                return 0
-            page[0].done.set_exception(error)
-            return 1
-        for paged, write, state in zip(page, writes, states, strict=False):
-            _start(paged, write, state, self._env.me)
-            if state:
-                started.append(write)
-        return len(states)
-
-    def _stored(self, writes: list[Write], error: DynamoError | None) -> None:
-        me, outcome = self._env.me, self._replica.outcome(error)
-        for write in writes:
-            write.on_reply(me, outcome)
-
-    def _begin_detached(self, paged: PagedWrite) -> None:
-        try:
-            write = self._attempt(paged)
-            state = paged.detached(write.check)
-        except Exception as error:
-            paged.done.set_exception(error)
-        else:
-            _start(paged, write, state, None)
-
-    def _attempt(self, paged: PagedWrite) -> Write:
+    def attempt(self, job: AnyJob, route: Route) -> Write:
         """The write with one placement, not started yet.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
         """
-        put = paged.put
-        paged.write = write = Write(
-            self._env,
-            put.key,
-            paged.route,
-            put.quorum,
-            self._stand_ins,
-            self._replica.check_room,
-            paged.sends_until_s,
-            None if put.trace is None else put.trace.begin_write(self._env.me),
-            paged.done,
+        env = self.env
+        notes = None if job.trace is None else job.trace.begin_write(env.me)
+        check_room, until_s = env.replica.check_room, job.sends_until_s
+        write = Write(
+            env, job.encoded, route, job.write, self._stand_ins, check_room, until_s, notes
         )
-        put.account = write.account
+        job.account = write.account
+        return write
+
+    def _start(self, job: AnyJob, write: Write, stored_by: NodeId | None) -> Write:
+        job.writing = write
+        try:
+            write.start(job.written, stored_by=stored_by)
+        except Exception:  # the other writes of a page must still be sent; this has its deadline
+            log.exception("a write could not be sent")
         return write
 
     def _stand_ins(self, key: bytes, quorum: WriteQuorum) -> list[NodeId]:
-        if not quorum.sloppy:
-            return []
-        reachable = self._view.reachable
-        stand_ins = self._view.preference_list(key, quorum.n).stand_ins
-        return [node for node in stand_ins if node in reachable]
+        view = self.env.view
+        stand_ins = view.preference_list(key, quorum.n).stand_ins if quorum.sloppy else ()
+        return [node for node in stand_ins if node in view.reachable]
 
 
-def _start(paged: PagedWrite, write: Write, state: bytes, stored_by: NodeId | None) -> None:
-    paged.state = state
-    if not state:
-        paged.done.set_result(None)
-        return
-    try:
-        write.start(state, stored_by=stored_by)
-    except Exception:  # the other writes of the page must still be sent; this one has its deadline
-        log.exception("a write could not be sent")
+class _Sent:
+    """Writes of one epoch that fit into one message to each primary, and the answers to them."""
 
+    def __init__(self, pages: WritePages) -> None:
+        self._pages = pages
+        self.jobs: list[tuple[AnyJob, Route]] = []
+        self.size_bytes = 0
+        self._left: list[int] = []  # the answers that each job still needs
+        self._asked: dict[NodeId, list[int]] = {}  # the places of a node's jobs
+        self._replies: Replies = {}
+        self._writes: list[Write] = []  # once they have taken over
 
-async def until_done(page: Sequence[PagedWrite], until_s: float) -> None:
-    """Wait, without a task for each, until the first attempt of each write has ended."""
+    def add(self, job: AnyJob, route: Route, needed: int, size_bytes: int) -> None:
+        asked, at = self._asked, len(self.jobs)
+        for node, _ in route.slots:
+            if node in asked:
+                asked[node].append(at)
+            else:
+                asked[node] = [at]
+        self.jobs.append((job, route))
+        self._left.append(needed)
+        self.size_bytes += size_bytes
+        job.acks = needed
 
-    def expire() -> None:
-        for paged in page:
-            paged.expire()
+    def send(self) -> "_Sent":
+        env, epoch = self._pages.env, self.jobs[0][1].epoch
+        keys, states = [job.encoded for job, _ in self.jobs], [job.written for job, _ in self.jobs]
+        self._sent_s = env.stopwatch_s()
+        env.deadlines.add(self, min([job.deadline_s for job, _ in self.jobs]))
+        for node, places in self._asked.items():
+            if node == env.me:
+                continue
+            request: ReplicaPut | ReplicaPuts = ReplicaPut(
+                keys[places[0]], states[places[0]], "", epoch
+            )
+            if len(places) > 1:
+                request = ReplicaPuts(
+                    [keys[at] for at in places], [states[at] for at in places], epoch
+                )
+            env.send(node, request, env.replica_timeout_s, self.on_reply)
+        return self
 
-    timer = asyncio.get_running_loop().call_at(until_s, expire)
-    try:
-        for paged in page:
-            if not paged.done.done():
-                with suppress(DynamoError):
-                    await paged.done
-    except asyncio.CancelledError:
-        for paged in page:
-            paged.done.cancel()
-        raise
-    finally:
-        timer.cancel()
+    def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
+        env, places, left = self._pages.env, self._asked[node], self._left
+        if self._writes or type(reply) is not Done:
+            self._hand_over(Reason.FAILED)
+            for at, own in zip(places, each_reply(reply, len(places)), strict=True):
+                self._writes[at].on_reply(node, own)
+            return
+        self._replies[node] = reply, env.stopwatch_s()
+        if len(self._replies) == len(self._asked):
+            env.deadlines.remove(self)
+        met = []
+        for at in places:
+            left[at] -= 1
+            if not left[at]:
+                job, route = self.jobs[at]
+                job.account = partial(
+                    untraced_account, env.me, self._sent_s, route.slots, {}, self._replies
+                )
+                met.append(job)
+        if met:
+            self._pages.accept(met)
+
+    def expire(self) -> None:
+        """The time of a job is up. Alone, each has its own deadline."""
+        self._hand_over(Reason.LATE)
+
+    def _hand_over(self, why: Reason) -> None:
+        """Also writes that have met their quorums go on, so that they reach N nodes."""
+        if self._writes:
+            return
+        self._pages.env.deadlines.remove(self)
+        for (job, route), left in zip(self.jobs, self._left, strict=True):
+            write = self._pages.attempt(job, route)
+            write.take_over(job.written, self._sent_s, self._replies)
+            self._writes.append(write)
+            if left > 0:
+                job.writing = write
+                self._pages.decline(job, why)
+            else:
+                write.done.set_result(None)

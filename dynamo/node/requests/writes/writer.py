@@ -1,97 +1,175 @@
-"""Finds the coordinator of each write, and begins those for which it is this node.
+"""The write of a job that goes on alone, be it a put, a touch or an update.
 
 A write is coordinated by a primary of its key, because its new version continues from the primary's
 copy; other nodes forward it to one. If no primary can be reached, the node that received the write
-coordinates it under a new actor (`version_generator.py`).
+coordinates it under a new actor (`version_generator.py`). A page may have taken the first steps.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
-from itertools import takewhile
-from typing import Final, TypeVar
+import math
 
-from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import encode_siblings
-from dynamo.core.ids import Key, NodeId, encode_key
-from dynamo.core.quorum import WriteQuorum
-from dynamo.core.receipts import encode_receipt
-from dynamo.core.siblings import Context, Heads, Siblings
+from dynamo.core.codec import clock_of, decode_clock, decode_siblings, decode_value
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.siblings import Context, Heads
 from dynamo.errors import (
     BadRequest,
+    CodecError,
     DeadlineExceeded,
     DynamoError,
-    PlacementPassed,
+    OutcomeUnknown,
     QuorumError,
 )
-from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.epochs import Epochs
-from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.environment import Environment, catch_up
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.client_write import AnyWrite, ClientWrite, Done_co
-from dynamo.node.requests.writes.forwarding import Forwarding, Written, readable
-from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.requests.updates import updater
+from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before
+from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
-from dynamo.node.requests.writes.write_pages import PagedWrite, WritePages, until_done
-from dynamo.rpc.messages.replicas import PutDone
-
-_PAGED_BYTES_MAX: Final = 16 * 2**10
-"""A larger value has a page of its own."""
-
-Finish = Callable[[ClientWrite], Awaitable[object]]
-"""Takes a write to its end. Raises as `Coordinator.put`."""
-
-_T = TypeVar("_T")
+from dynamo.node.requests.writes.write_pages import WritePages
 
 
 class Writer:
-    """Coordinates or forwards writes.
-
-    Attributes:
-        pages: makes those that this node coordinates.
-        route_of: see `WritePages`.
-    """
+    """Coordinates or forwards the writes of jobs. For errors see `Coordinator.put`."""
 
     def __init__(
         self,
         env: Environment,
-        view: ClusterView,
-        versions: VersionGenerator,
-        replica: Replica,
+        reader: Reader,
+        pages: WritePages,
+        forwarding: Forwarding,
         contexts: WholeContexts,
-        epochs: Epochs,
-        read_back: Callable[[ClientWrite], Awaitable[Siblings]],
-        state_bytes_max: int,
     ) -> None:
         self._env = env
-        self._view = view
-        self._versions = versions
-        self._replica = replica
+        self._reader = reader
+        self._pages = pages
+        self._forwarding = forwarding
         self._contexts = contexts
-        self._epochs = epochs
-        self._clock_s = env.loop.time
-        self.state_bytes_max = state_bytes_max
-        self.pages = WritePages(env, view, versions, replica, epochs)
-        self.route_of = self.pages.route_of
-        self._forwarding = Forwarding(
-            env.me, epochs, read_back, env.counters, env.loop.time, env.stopwatch_s
-        )
 
-    def write(self, put: ClientWrite) -> Awaitable[Written]:
-        """Coordinate here if this node is a primary, otherwise at a primary that accepts.
+    async def write(self, job: AnyJob) -> None:
+        """Finish a job that changes its key."""
+        if job.forwarded is None:
+            if not await self._forward(job):
+                await self._coordinate(job)
+            return
+        if job.route is None:  # again, as the job began after the request had arrived
+            self._env.epochs.check(job.forwarded[1])
+        try:
+            await self._coordinate(job)
+        finally:
+            if job.trace is not None and job.task is not None and not job.task.cancelling():
+                # If the answer came too late for the peer, a stored write would seem unknown.
+                await job.trace.whole((self._env.loop.time() + job.deadline_s) / 2)
 
-        The result must be awaited at once. For errors see `Coordinator.put`.
-        """
-        if len(put.value) > self.state_bytes_max and self._view.peers():
-            raise BadRequest(
-                f"the object has {len(put.value)} bytes, the most that can be sent between nodes is"
-                f" {self.state_bytes_max}"
+    async def _forward(self, job: AnyJob) -> bool:
+        """Returns whether another node has coordinated the write."""
+        env, change, route = self._env, job.change, job.route
+        if route is None:
+            route, bytes_max = self._pages.route_of(job), env.state_bytes_max
+            is_for_here = route.is_coordinator(env.me) and not job.is_ordered
+            if isinstance(change, Store):
+                if len(change.value) > bytes_max and env.view.peers():
+                    raise BadRequest(
+                        f"the object has {len(change.value)} bytes, the most that can be sent"
+                        f" between nodes is {bytes_max}"
+                    )
+            elif not is_for_here and (size := len(pack(change))) > bytes_max:
+                raise BadRequest(f"the update has {size} bytes, the most is {bytes_max}")
+            if is_for_here:
+                return False
+        elif job.answer is None:  # a page has begun to coordinate it
+            return False
+        if not await self._forwarding.forward(job, route):
+            return False
+        if job.return_state and not job.written:  # it was too large for the answer
+            n, sloppy = job.write.n, job.write.sloppy
+            read = ReadQuorum(n=n, r=n - job.write.needed + 1, sloppy=sloppy)
+            try:
+                job.state = await updater.read_again(job, read, job.deadline_s)
+            except DynamoError as error:
+                raise _doubt(job, "the write is stored, but its key cannot be read") from error
+        return True
+
+    async def _coordinate(self, job: AnyJob) -> None:
+        try:
+            if job.error is not None:  # of a page that had only this job
+                job.result()
+            if job.writing is None:
+                await self._prepare(job)
+            await self._store(job)
+        except DynamoError as error:
+            error.definite |= not isinstance(job.change, Store) and job.minted_by is None
+            raise
+        if job.updated is not None:
+            job.results, job.clock = job.updated.results, clock_of(job.written)
+            if job.updated.has_won:
+                await updater.confirm(self._env, job, self._store)
+
+    async def _prepare(self, job: AnyJob) -> None:
+        """Get what the new state is made of, besides the own copy."""
+        env, change = self._env, job.change
+        if isinstance(change, Store):
+            change.context = await self.whole(
+                job.encoded, change.context, job.write, job.deadline_s
             )
-        route = self.route_of(put)
-        if route.is_coordinator(self._view.me):
-            return self._coordinate(put, route)
-        return self._forward(put, route)
+            job.sends_until_s = math.inf
+            return
+        if not job.sends_until_s:
+            self._check_route(job.encoded, job.write, job.trace)
+            updater.begin_read(env, job)
+        until_s = min(job.deadline_s, job.sends_until_s)
+        await self._reader.read(job, until_s)
+        await updater.read_before(env, job, until_s)
+        if updater.may_settle(env, job):
+            await updater.settle(env, job, until_s)
+
+    async def _store(self, job: AnyJob) -> None:
+        """Begin a write unless a page has, and wait for its quorum."""
+        env, fetcher = self._env, self._env.replica.fetcher
+        if job.writing is None:
+            until_s = min(job.deadline_s, job.sends_until_s)
+            # The own copy is read off the loop if it is cold or large, just before it is changed.
+            if fetcher.would_wait(job.encoded) and not await fetcher.fetched(
+                [job.encoded], until_s
+            ):
+                raise DeadlineExceeded(definite=True)
+            job.sends_until_s = min(job.sends_until_s, env.loop.time() + env.stragglers_s_max)
+            self._pages.begin_alone(job)
+        await self._pages.until_met(job)
+
+    def conclude(self, job: AnyJob) -> None:
+        """The last step of a write that has met its quorum, on either way."""
+        due_ms = None if job.updated is None else job.updated.due_ms
+        if due_ms is not None and self._env.time.now_ms() > due_ms:
+            job.error = OutcomeUnknown(
+                "the new expiry was stored only after the old one had passed"
+            )
+            return
+        if job.return_state and job.written:
+            try:
+                job.state = decode_siblings(job.written)
+                for _, value in job.state.dots():
+                    decode_value(value)
+            except CodecError:  # which would mean that nothing was stored
+                job.error = _doubt(
+                    job, "the write is stored, but the state after it makes no sense"
+                )
+                return
+        if job.session is not None and (job.return_state or job.clock):
+            clock = job.state.clock() if job.return_state else decode_clock(job.clock)
+            job.session.wrote(job.encoded, clock, self._sure_primaries(job) if job.acks else 0)
+
+    def _sure_primaries(self, job: AnyJob) -> int:
+        """How many primaries surely have a write that met its quorum."""
+        view, quorum = self._env.view, job.write
+        preference = view.preference_list(job.encoded, quorum.n)
+        if preference.sets:  # the partition moves, and the quorum may be met in the set that goes
+            return 0
+        others = len({view.me, *view.peers()}.difference(preference.primaries))
+        return max(quorum.needed - others if quorum.sloppy else quorum.needed, quorum.pw, 0)
 
     def check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
         """Check that enough nodes can be reached for a write, if this node would coordinate it.
@@ -101,140 +179,18 @@ class Writer:
         Raises:
             QuorumError: too few nodes can be reached; definite.
         """
-        route = self._view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
-        if _coordinators(route) and not route.is_coordinator(self._view.me):
-            return
-        self.check_route(route, quorum, trace)
+        me, encoded = self._env.me, encode_key(key)
+        route = self._env.view.route(encoded, quorum.n, sloppy=quorum.sloppy)
+        if route.is_coordinator(me) or not coordinators_before(me, route):
+            self._check_route(encoded, quorum, trace)
 
-    def check_route(self, route: Route, quorum: WriteQuorum, trace: Trace | None) -> None:
-        """Check that a route has enough nodes for a write.
-
-        Raises:
-            QuorumError: it has too few; definite.
-        """
+    def _check_route(self, key: bytes, quorum: WriteQuorum, trace: Trace | None) -> None:
         try:
-            tally_of(route, quorum)
+            tally_of(self._env.view.route(key, quorum.n, sloppy=quorum.sloppy), quorum)
         except QuorumError:
             if trace is not None:
-                trace.begin_write(self._view.me)
+                trace.begin_write(self._env.me)
             raise
-
-    async def forwarded(self, put: ClientWrite) -> PutDone:
-        """Coordinate a write that a peer forwarded.
-
-        Raises:
-            DynamoError: as for `Coordinator.put`.
-        """
-        done, receipt = await self.with_receipt(put, self._coordinate(put, self.route_of(put)))
-        state = encode_siblings(done.state) if done.state else b""
-        return PutDone(done.acks, state if len(state) <= self.state_bytes_max else b"", receipt)
-
-    async def with_receipt(self, put: AnyWrite[Done_co], work: Awaitable[_T]) -> tuple[_T, str]:
-        """The result of a forwarded write, and its receipt if it has a trace; errors get it too."""
-        trace = put.trace
-        if trace is None:
-            return await work, ""
-        try:
-            done = await work
-        except DynamoError as error:
-            await self._wait_for_receipt(trace, put.deadline_s)
-            trace.attach_to(error)
-            raise
-        await self._wait_for_receipt(trace, put.deadline_s)
-        return done, encode_receipt(trace.receipt())
-
-    async def _wait_for_receipt(self, trace: Trace, deadline_s: float) -> None:
-        """Wait for the missing answers of a forwarded write's receipt.
-
-        Waits at most half of the remaining time. If the answer came too late for the node that
-        forwarded the write, a stored write would be reported as unknown.
-        """
-        now_s = self._clock_s()
-        await trace.whole(now_s + max(deadline_s - now_s, 0.0) / 2)
-
-    async def _forward(self, put: ClientWrite, route: Route) -> Written:
-        if answer := await self.forward(put, route):
-            return await self._forwarding.written(put, *answer)
-        return await self._coordinate(put, self.route_of(put))
-
-    async def forward(self, put: AnyWrite[Done_co], route: Route) -> tuple[NodeId, Done_co] | None:
-        """Offer a write to the primaries that come before this node, in their order.
-
-        Returns the one that coordinated it and its answer; None if this node has to coordinate.
-        """
-        me = self._view.me
-        while True:
-            before = list(takewhile(me.__ne__, _coordinators(route)))
-            try:
-                answer = await self._forwarding.to_one_of(before, put, route.epoch)
-            except PlacementPassed:  # nothing was stored
-                await catch_up(self._epochs, route, put.deadline_s)
-            except QuorumError as error:
-                if error.definite and route.is_coordinator(me):  # it may reach more replicas
-                    return None
-                raise
-            else:
-                if answer is not None or route.epoch == self._view.ring.epoch:
-                    return answer
-            route = self.route_of(put)  # other nodes may be reachable now
-            if route.is_coordinator(me):
-                return None
-
-    async def _coordinate(self, put: ClientWrite, route: Route) -> Written:
-        if isinstance(put.context, Heads):
-            put.context = await self.whole(put.key, put.context, put.quorum, put.deadline_s)
-            route = self.route_of(put)  # other nodes may be reachable now
-        if self._replica.fetcher.would_wait(put.key):
-            await self.fetch(put.key, put.deadline_s)
-            route = self.route_of(put)
-        paged = self._begin(put, route)
-        acks = await self.pages.until_met(paged)
-        state = readable(paged.state, self._env.me, acks) if put.return_state else None
-        return Written(acks, state)
-
-    def _begin(self, put: ClientWrite, route: Route) -> PagedWrite:
-        env, versions = self._env, self._versions
-        paged = PagedWrite(
-            put,
-            route,
-            self._clock_s() + env.stragglers_s_max,
-            partial(versions.state_after, put),
-            partial(versions.detached, put),
-            env.loop.create_future(),
-        )
-        self.pages.add(paged, is_large=len(put.value) > _PAGED_BYTES_MAX)
-        return paged
-
-    async def write_page(self, puts: Sequence[ClientWrite], until_s: float) -> list[Finish | None]:
-        """Make many writes, without a task for each. None for each that has met its quorum."""
-        fetcher, bytes_max = self._replica.fetcher, min(_PAGED_BYTES_MAX, self.state_bytes_max)
-        await fetcher.for_page((put.key for put in puts), until_s)
-        begun = {
-            at: self._begin(put, route)
-            for at, put in enumerate(puts)
-            if (route := self.route_of(put)).is_coordinator(self._env.me)
-            and len(put.value) <= bytes_max
-            and not isinstance(put.context, Heads)
-            and not fetcher.would_wait(put.key)
-        }
-        await until_done([*begun.values()], until_s)
-        left: list[Finish | None] = [self.write] * len(puts)
-        for at, paged in begun.items():
-            left[at] = None if paged.done.exception() is None else partial(self._finish, paged)
-        return left
-
-    def _finish(self, paged: PagedWrite, _put: ClientWrite) -> Awaitable[int]:
-        return self.pages.until_met(paged)
-
-    async def fetch(self, key: bytes, until_s: float) -> None:
-        """Have the own copy read off the loop if it is cold or large, just before it is changed.
-
-        Raises:
-            DeadlineExceeded: the disk was too slow; definite.
-        """
-        fetcher = self._replica.fetcher
-        if fetcher.would_wait(key) and not await fetcher.fetched([key], until_s):
-            raise DeadlineExceeded(definite=True)
 
     async def whole(
         self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
@@ -242,11 +198,13 @@ class Writer:
         """A client's context with the dots that it leaves out, if it names only `Heads`."""
         if not isinstance(context, Heads):
             return context
-        slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
-        timeout_s = min(self._env.replica_timeout_s, max(deadline_s - self._clock_s(), 0.0))
+        env = self._env
+        slots = env.view.route(key, quorum.n, sloppy=quorum.sloppy).slots
+        timeout_s = min(env.replica_timeout_s, max(deadline_s - env.loop.time(), 0.0))
         return await self._contexts.whole(key, context, slots, timeout_s)
 
 
-def _coordinators(route: Route) -> list[NodeId]:
-    """The nodes that can coordinate a write from their own copies."""
-    return [node for node, _ in route.slots if route.is_coordinator(node)]
+def _doubt(job: AnyJob, reason: str) -> OutcomeUnknown:
+    doubt = OutcomeUnknown(reason)
+    doubt.acks = job.acks
+    return doubt

@@ -200,7 +200,7 @@ async def test_each_key_counts_for_admission():
         connected(server) as one,
         connected(server) as other,
     ):
-        held = HeldReads(node, "get_many")
+        held = HeldReads(node)
         reading = asyncio.create_task(bulk(one, f"{B}/bulk/get", ["k"] * 10))
         await until(lambda: held.waiting)
         assert (await other.get(f"{B}/keys/k")).status == 503

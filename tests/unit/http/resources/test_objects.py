@@ -515,13 +515,13 @@ def asked(node, monkeypatch):
     asked = []
     get, put = node.coordinator.get, node.coordinator.put
 
-    async def noted_get(key, quorum, *, timeout_s, **how):
+    def noted_get(key, quorum, *, timeout_s, **how):
         asked.append(("get", quorum, timeout_s))
-        return await get(key, quorum, timeout_s=timeout_s, **how)
+        return get(key, quorum, timeout_s=timeout_s, **how)
 
-    async def noted_put(key, value, context, quorum, conflicts, *, timeout_s, **how):
+    def noted_put(key, value, context, quorum, conflicts, *, timeout_s, **how):
         asked.append(("put", quorum, timeout_s))
-        return await put(key, value, context, quorum, conflicts, timeout_s=timeout_s, **how)
+        return put(key, value, context, quorum, conflicts, timeout_s=timeout_s, **how)
 
     monkeypatch.setattr(node.coordinator, "get", noted_get)
     monkeypatch.setattr(node.coordinator, "put", noted_put)

@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
+from unittest.mock import Mock
 
 import pytest
 
@@ -250,7 +250,7 @@ async def test_connections_are_bounded(monkeypatch):
 
 
 async def test_a_named_timeout_runs_while_the_body_comes(node, talk, monkeypatch):
-    put = AsyncMock(wraps=node.coordinator.put)
+    put = Mock(wraps=node.coordinator.put)
     monkeypatch.setattr(node.coordinator, "put", put)
     loop = asyncio.get_running_loop()
     clock_s, skipped_s = loop.time, 0
@@ -261,7 +261,7 @@ async def test_a_named_timeout_runs_while_the_body_comes(node, talk, monkeypatch
     skipped_s = 1
     talk.writer.write(b"x")
     assert (await talk.hear()).status == 204
-    assert 0 < put.await_args.kwargs["timeout_s"] <= 59
+    assert 0 < put.call_args.kwargs["timeout_s"] <= 59
 
 
 async def test_a_body_that_takes_longer_than_the_named_timeout_is_not_waited_for(talk, monkeypatch):

@@ -1,6 +1,6 @@
 import asyncio
 import socket
-from unittest.mock import AsyncMock
+from unittest.mock import Mock
 
 import pytest
 
@@ -84,7 +84,7 @@ async def test_only_the_stores_own_faults_are_logged(node, talk, caplog, monkeyp
     assert (await talk.get("/types/two/buckets/b/keys/k?pr=2")).status == 503
     assert (await talk.get(f"{K}?r=x")).status == 400
     assert caplog.records == []
-    monkeypatch.setattr(node.coordinator, "put", AsyncMock(side_effect=RuntimeError("a slip")))
+    monkeypatch.setattr(node.coordinator, "put", Mock(side_effect=RuntimeError("a slip")))
     told = await talk.put(K)
     assert told.status == 500
     assert told.headers["x-dynamo-definite"] == "false"

@@ -12,9 +12,11 @@ from dynamo.core.codec import clock_of, encode_siblings
 from dynamo.core.quorum import ReadQuorum
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import PeerLost
-from dynamo.node.requests.reads.hedged_read import Hedging
+from dynamo.node.requests.job import Job
 from dynamo.node.requests.reads.latencies import SAMPLES, Latencies
 from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.reader import Reader
 from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, Held, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
@@ -30,15 +32,37 @@ HELD = [
 ]
 
 
-def hedging(replicas):
-    env = replicas.around(N5, read_repair=False, stopwatch_s=lambda: 0.0)
-    return Hedging(env, SimpleNamespace(ring=Ring(1)), None)
+def begun(replicas, way, quorum):
+    """The future of a job whose page has begun to read it; None if the page declines at once."""
+    view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way)
+    nothing = SimpleNamespace(own_copies=lambda *_: [])
+    env = replicas.around(
+        N5, read_repair=False, stopwatch_s=lambda: 0.0, view=view, replica=nothing
+    )
+    done, tasks = env.loop.create_future(), []
+
+    async def alone(job):
+        await Reader(env, None).get(job)
+        return job.state
+
+    def decline(job, _why):
+        tasks.append(asyncio.ensure_future(alone(job)))
+        tasks[0].add_done_callback(done.set_result)
+
+    pages = ReadPages(env, lambda jobs: done.set_result(jobs[0].state), decline)
+    pages.begin([Job(None, None, None, b"key", env.loop.time() + 9, read=quorum)])
+    if tasks:
+        tasks[0].cancel()
+    return None if tasks else done
 
 
-async def outcome(replicas, read, held):
+async def outcome(replicas, done, held):
     """The result if n1 always answers first, and n3 last."""
-    await asyncio.sleep(0)
-    while not read.done.done():
+    while True:
+        for _ in range(4):
+            await asyncio.sleep(0)
+        if done.done():
+            break
         node = min(replicas.names())
         request, reply = replicas.request_to(node), held[node]
         if isinstance(reply, Held):
@@ -47,17 +71,19 @@ async def outcome(replicas, read, held):
             if isinstance(request, ReplicaGets):
                 reply = CopiesHeld([reply.data], [0] * reply.may_lack)
         replicas.answer(node, reply)
-    return repr(read.done.exception() or read.done.result())
+    if not done.exception() and isinstance(done.result(), asyncio.Task):
+        done = done.result()
+    return repr(done.exception() or done.result())
 
 
 async def check_ends_alike(way, quorum):
     for copies in product(HELD, repeat=len(way.slots)):
         held = dict(zip(way.preference.primaries, copies, strict=True))
         few, every = Replicas(), Replicas()
-        hedged = hedging(few).begin(b"key", way, quorum)
+        hedged = begun(few, way, quorum)
         of_all = Read(every.around(N5, read_repair=False), b"key", way, quorum)
         of_all.start()
-        assert await outcome(few, hedged, held) == await outcome(every, of_all, held), held
+        assert await outcome(few, hedged, held) == await outcome(every, of_all.done, held), held
 
 
 @pytest.mark.parametrize(("r", "pr"), [(1, 0), (2, 0), (3, 0), (1, 2)])
@@ -78,7 +104,7 @@ async def test_a_hedged_read_of_a_moving_partition_ends_like_a_read_of_all(r, no
 
 async def test_a_read_of_a_moving_partition_asks_those_that_keep_it():
     replicas = Replicas()
-    hedging(replicas).begin(b"key", route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
+    begun(replicas, route((), new=(N4, N2, N3)), ReadQuorum(n=3, r=2))
     await replicas.until([N2, N3])
 
 
@@ -113,7 +139,7 @@ def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
     ],
 )
 async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_partition(way):
-    assert hedging(Replicas()).begin(b"key", way, ReadQuorum(n=3, r=2)) is None
+    assert begun(Replicas(), way, ReadQuorum(n=3, r=2)) is None
 
 
 @pytest.mark.parametrize(
@@ -121,10 +147,10 @@ async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_
 )
 async def test_an_answer_that_makes_no_sense_does_not_count(reply):
     replicas = Replicas()
-    read = hedging(replicas).begin(b"key", ROUTE, ReadQuorum(n=3, r=1))
+    read = begun(replicas, ROUTE, ReadQuorum(n=3, r=1))
     await replicas.until([N1])
     replicas.answer(N1, reply)
-    assert not read.done.done()
+    assert not read.done()
     assert replicas.names() == [N2, N3]
 
 

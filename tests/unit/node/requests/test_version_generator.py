@@ -8,14 +8,14 @@ import pytest
 
 from dynamo.core.codec import decode_siblings, decode_value, encode_value
 from dynamo.core.ids import ACTOR_BYTES, Key, encode_key
-from dynamo.core.quorum import Conflicts, WriteQuorum
+from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, HintsFull, StorageError
-from dynamo.node.requests.writes.client_write import ClientWrite
 from dynamo.node.requests.writes.version_generator import (
     OBJECT_BYTES_LARGE,
     SIBLINGS_MANY,
+    Store,
     VersionGenerator,
 )
 from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
@@ -56,9 +56,9 @@ class _Node:
         return self.versions.detached(new, check)
 
 
-def _new(body=b"v", context=None, conflicts=Conflicts.SIBLINGS) -> ClientWrite:
+def _new(body=b"v", context=None, conflicts=Conflicts.SIBLINGS) -> Store:
     encoded = encode_value(Value(body=body))
-    return ClientWrite(KEY, encoded, context or {}, conflicts, WriteQuorum(n=1, w=1), 0.0)
+    return Store(KEY, encoded, context or {}, conflicts)
 
 
 def _actors(state: bytes | None) -> set[bytes]:

@@ -1,12 +1,12 @@
 """Few slow and failed requests are told, however many there are."""
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.requests.slow_requests import NOTABLE_PER_S_MAX, Observers
+from dynamo.node.requests.observing import NOTABLE_PER_S_MAX, Observers
 
 
 def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():
     now_s = 5.0
-    observers = Observers(lambda: now_s)
+    observers = Observers(None, None, lambda: now_s, None)
     assert sum(observers.allows(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
     assert observers.allows(DeadlineExceeded())
     now_s += 1

@@ -1,0 +1,144 @@
+"""Operations on the keys of data types, as the Redis protocol has them: any number, on any keys."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from dynamo.api.admission import Admission
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.datatypes import Datatypes
+from dynamo.api.keys import Job, Keys, Work
+from dynamo.api.objects import Objects
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Update
+from dynamo.core.ids import Key
+from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
+
+_MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
+
+Step: TypeAlias = tuple[Key, Sequence[Operation]]
+"""One update of a key, or one read if all its operations are `LOOK`."""
+
+
+Done: TypeAlias = Sequence[Outcome] | DynamoError
+"""What became of a step: an outcome for each operation, or its error."""
+
+
+class Operations:
+    """Runs steps. `memory` is charged with what they find; None if they find nothing."""
+
+    def __init__(
+        self, objects: Objects, datatypes: Datatypes, keys: Keys, admission: Admission
+    ) -> None:
+        self._objects = objects
+        self._datatypes = datatypes
+        self._keys = keys
+        self._admission = admission
+
+    async def run(
+        self, steps: Sequence[Step], timeout_s: float, memory: AnswerMemory | None
+    ) -> list[Done]:
+        """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
+        reads = [is_read(operations) for _, operations in steps]
+
+        def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
+            return self._work(*steps[at], left_s, memory)
+
+        try:
+            keys = [key for key, _ in steps]
+            done = await self._keys.many(keys, work, timeout_s, is_read=reads.__getitem__)
+        except Overloaded as error:
+            return [error.with_traceback(None)] * len(steps)
+        return [
+            [one[0]] * len(operations) if is_seen and not isinstance(one, DynamoError) else one
+            for (_, operations), is_seen, one in zip(steps, reads, done, strict=True)
+        ]
+
+    def begin(
+        self,
+        key: Key,
+        operation: Operation,
+        timeout_s: float,
+        memory: AnswerMemory,
+        on_done: Callable[[Job[Sequence[Outcome]]], None],
+    ) -> Job[Sequence[Outcome]] | None:
+        """Begin one operation without a task; `end` must follow. None if `run` has to do it."""
+        try:
+            work = self._work(key, (operation,), timeout_s, memory)
+        except DynamoError:
+            return None
+        if not isinstance(work, Job):
+            work.close()
+        elif not self._admission.is_closed:
+            self._admission.begin()
+            work.begin(on_done)
+            return work
+        return None
+
+    def end(self, job: Job[Sequence[Outcome]]) -> Done:
+        """What became of an operation. One that has not ended is given up."""
+        self._admission.end()
+        if not job.is_over:
+            job.cancel()
+            return OutcomeUnknown("nobody waits for it")
+        try:
+            return job.result()
+        except DynamoError as error:
+            return error.with_traceback(None)  # whose frames hold the value
+
+    def _work(
+        self,
+        key: Key,
+        operations: Sequence[Operation],
+        timeout_s: float,
+        memory: AnswerMemory | None,
+    ) -> Work[Sequence[Outcome]]:
+        if is_read(operations):
+            return self._objects.read(key, NO_OPTIONS, timeout_s, partial(self._seen, memory))
+        job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
+        return job.showing(partial(_results, memory))
+
+    def _seen(self, memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
+        content = self._objects.content_in(job)
+        if memory is not None and content is not None:
+            memory.add(job.size_bytes if content.kind is Kind.STRING else _size_bytes(content))
+        return (Seen(content),)
+
+
+def _results(memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
+    for result in job.results:
+        if result.packed and memory is not None:
+            try:
+                memory.add(len(result.packed))
+            except DynamoError as error:
+                raise OutcomeUnknown(f"the update was stored, but {error}") from error
+    return job.results
+
+
+def is_read(operations: Sequence[Operation]) -> bool:
+    """Whether a step with these operations is a read."""
+    return operations.count(LOOK) == len(operations)
+
+
+def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
+    """The error of steps that a client takes for one request; None if all succeeded.
+
+    It is definite only if none of the steps can have had an effect.
+    """
+    errors = [one for one in done if isinstance(one, DynamoError)]
+    if not errors:
+        return None
+    updates = [one for step, one in zip(steps, done, strict=True) if not is_read(step[1])]
+    doubts = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
+    if doubts:
+        return doubts[0]
+    if not all(isinstance(one, DynamoError) for one in updates):
+        return OutcomeUnknown(f"some keys were written, and {len(errors)} failed: {errors[0]}")
+    errors[0].definite = True
+    return errors[0]
+
+
+def _size_bytes(content: Content) -> int:
+    children = content.root.children
+    return sum([len(name) + len(child.text) + _MEMBER_BYTES for name, child in children.items()])

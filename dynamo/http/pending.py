@@ -1,0 +1,30 @@
+"""The answer to a request that is one job, for which a connection needs no task."""
+
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, TypeVar
+
+from msgspec import Struct
+
+from dynamo.api.keys import Job, Work
+from dynamo.http.reply import Reply
+
+_T = TypeVar("_T")
+
+
+class Pending(Struct):
+    """A job that has not begun, and what makes the answer of its result. It can be awaited too."""
+
+    job: Job[Any]
+    render: Callable[[Any], Reply]
+
+    def __await__(self) -> Generator[Any, None, Reply]:
+        return self.render((yield from self.job.__await__()))
+
+
+def rendered(work: Work[_T], render: Callable[[_T], Reply]) -> Awaitable[Reply]:
+    """The answer that `render` makes of a result."""
+    return Pending(work, render) if isinstance(work, Job) else _in_task(work, render)
+
+
+async def _in_task(work: Awaitable[_T], render: Callable[[_T], Reply]) -> Reply:
+    return render(await work)

@@ -1,0 +1,182 @@
+"""A job: what a client asks of one key, from its door to the replicas and back.
+
+It is the same for a read, a put, a touch and an update. A page serves it if it is a usual one.
+Otherwise the page declines it, and it goes on alone from where the page has left it (`pages.py`).
+"""
+
+import asyncio
+import enum
+from collections.abc import Awaitable, Callable, Generator
+from typing import Any, Final, Generic, TypeVar
+
+from msgspec import Struct
+
+from dynamo.core.cluster.ring import Route
+from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.updates import Updated
+from dynamo.core.ids import Actor, Key, NodeId
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.receipts import Account
+from dynamo.core.session_tokens import Session
+from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.errors import DynamoError
+from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.writes.version_generator import Store
+from dynamo.node.requests.writes.write import Write
+from dynamo.rpc.messages.replicas import ForwardPut, ForwardUpdate, PutDone, UpdateDone
+
+_T = TypeVar("_T")
+_U = TypeVar("_U")
+
+NO_READ: Final = ReadQuorum(n=1, r=1)
+NO_WRITE: Final = WriteQuorum(n=1, w=1)
+
+
+class Reason(enum.Enum):
+    """Why a page declines a key. Each has a counter with this help text."""
+
+    TRACE = "a receipt was asked for"
+    CONTEXT = "a session token or a context needed more than the usual read"
+    EXPIRY = "an expired value had to be settled by a read of all primaries"
+    CLAIM = "an operation with one winner had to be confirmed"
+    LARGE = "the value is large, or a replica could not show it with others"
+    DISK = "the own copy was not at hand, or the disk is nearly full"
+    PLACEMENT = "a primary is down, the partition moves, or machines are counted"
+    DIFFER = "the replicas differ"
+    LATE = "a replica was late, or the time was up"
+    FAILED = "a node refused or failed"
+
+
+class Job(Struct, Generic[_T], eq=False):
+    """Nothing happens until it is awaited or begun, which is done once.
+
+    Attributes:
+        begins: `Pages.begin`.
+        shown: makes the result of a job that has succeeded.
+        encoded: the key.
+        deadline_s: by the loop's clock.
+        change: None reads. An update reads first.
+        is_ordered: the first primary coordinates it, and not just any.
+        return_state: `state` is wanted after a `Store`.
+        known: what the client's session has seen of the key before an update.
+        forwarded: the peer that sent it, and its message.
+        is_counted: it is a request of a client of this node.
+        is_timed: it is a sample of the latency. Few keys of a request for many are.
+        turns: limits how many jobs of one request read alone, as their values may be large.
+        shown_in_steps: takes the place of `shown` for one who awaits it.
+
+        on_done: None once it has ended or was cancelled.
+        owner: the task that awaits it.
+        task: runs it after a page has declined it.
+        route: by which it was forwarded or is coordinated here.
+        answer: of the primary to which a page has forwarded it.
+        reading: the read that has taken over from a page.
+        has_read: `state` is what R replicas hold.
+        sends_until_s: loop time after which its state must not be sent any more.
+        settled_ms: see `Moment`.
+        updated: what an update made of the key; `minted_by` is None if it changed nothing.
+        written: the encoded state with its dot; empty if an update left a missing key missing.
+        writing: its last attempt. It has begun then, and must never be made again.
+        account: tells what the replicas have answered so far.
+
+        size_bytes: of the values in `state`, if a client reads it.
+        primaries: that have answered the read from a complete copy.
+        holders: those of them that surely hold all of `state`.
+        acks: nodes that had stored the write when its quorum was met.
+        clock: encoded; that of the key after an update.
+    """
+
+    begins: Callable[["Job[Any]"], None]
+    shown: Callable[["Job[Any]"], _T]
+    key: Key
+    encoded: bytes
+    deadline_s: float
+    trace: Trace | None = None
+    session: Session | None = None
+    read: ReadQuorum = NO_READ
+    write: WriteQuorum = NO_WRITE
+    change: Store | Update | None = None
+    conflicts: Conflicts = Conflicts.SIBLINGS
+    is_ordered: bool = False
+    return_state: bool = False
+    known: Context | None = None
+    forwarded: tuple[NodeId, ForwardPut | ForwardUpdate] | None = None
+    is_counted: bool = True
+    is_timed: bool = True
+    turns: asyncio.Semaphore | None = None
+    shown_in_steps: Callable[["Job[Any]"], Awaitable[_T]] | None = None
+
+    on_done: Callable[["Job[Any]"], None] | None = None
+    owner: object = None
+    task: asyncio.Task[None] | None = None
+    began_s: float = 0.0
+    is_over: bool = False
+    route: Route | None = None
+    answer: PutDone | UpdateDone | DynamoError | None = None
+    reading: Read | None = None
+    has_read: bool = False
+    sends_until_s: float = 0.0
+    settled_ms: int = 0
+    updated: Updated | None = None
+    minted_by: Actor | None = None
+    written: bytes = b""
+    writing: Write | None = None
+    account: Callable[[], Account] | None = None
+
+    error: Exception | None = None
+    state: Siblings = EMPTY
+    size_bytes: int = 0
+    primaries: int = 0
+    holders: int = 0
+    acks: int = 0
+    results: list[Result] = []
+    clock: bytes = b""
+
+    def showing(self, shown: Callable[["Job[Any]"], _U]) -> "Job[_U]":
+        """The same job with another result."""
+        job: Job[Any] = self
+        job.shown, job.shown_in_steps = shown, None
+        return job
+
+    def begin(self, on_done: Callable[["Job[Any]"], None]) -> None:
+        """Begin without a task. `on_done` is called once, never at once; it asks for `result`."""
+        self.on_done = on_done
+        self.begins(self)
+
+    def cancel(self) -> None:
+        """Nobody waits any more. A write that has not begun is not made."""
+        self.on_done = None
+        if self.task is not None:
+            self.task.cancel()
+
+    def result(self) -> _T:
+        """Return the result of a job that has ended, or raise its error."""
+        if self.error is None:
+            return self.shown(self)
+        try:
+            raise self.error
+        finally:
+            self.error = None  # its traceback holds this job, and with it the value
+
+    def __await__(self) -> Generator[Any, None, _T]:
+        if not self.is_over:
+            self.owner, done = asyncio.current_task(), asyncio.get_running_loop().create_future()
+            self.begin(lambda _: None if done.done() else done.set_result(None))
+            try:
+                yield from done.__await__()
+            except asyncio.CancelledError:
+                self.cancel()
+                raise
+        if self.shown_in_steps is None or self.error is not None:
+            return self.result()
+        return (yield from self.shown_in_steps(self).__await__())
+
+
+AnyJob = Job[Any]
+
+Accept = Callable[[list[AnyJob]], None]
+"""Takes the jobs that a page has done."""
+
+Decline = Callable[[AnyJob, Reason], None]
+"""Takes a job that has to go on alone."""

@@ -1,0 +1,153 @@
+"""Counts and times jobs, and tells observers of a sample, and of those that failed or were slow."""
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import cycle
+from typing import Literal, NamedTuple
+
+from dynamo.core.codec import decode_value, is_tombstone
+from dynamo.core.ids import Key
+from dynamo.core.receipts import Receipt
+from dynamo.errors import DynamoError
+from dynamo.node.pacing import Pacer
+from dynamo.node.requests.job import AnyJob
+from dynamo.node.requests.writes.version_generator import Store
+from dynamo.node.stats import Stats
+
+SLOW_S = 0.05
+
+NOTABLE_PER_S_MAX = 20
+"""Of slow requests and of failed ones. Under overload all are slow, and receipts add to it."""
+
+SAMPLE_EVERY = 16
+"""One in so many requests is sampled, on average."""
+
+Kind = Literal["get", "put", "delete"]
+
+# With equal gaps, a client that goes round its keys would seem to use only a few of them.
+_GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
+random.Random(0).shuffle(_GAPS)
+
+
+class Notable(NamedTuple):
+    """A request that failed, or took at least `SLOW_S`.
+
+    Attributes:
+        kind: the read before a delete or a conditional write is a request of its own.
+        receipt: as far as known at the answer. A forwarded write is told by both nodes, and only
+            its coordinator knows the replicas.
+        owner: the task that awaits it, if any.
+    """
+
+    key: Key
+    kind: Kind
+    duration_s: float
+    error: DynamoError | None
+    receipt: Receipt
+    owner: object = None
+
+
+class Observers:
+    """What a node notes of its jobs, whichever way they take.
+
+    Attributes:
+        on_notable: called with the first `NOTABLE_PER_S_MAX` slow and failed ones of each second.
+        on_sample: called with a sample of all requests. Neither may raise.
+    """
+
+    def __init__(
+        self,
+        stats: Stats,
+        pacer: Pacer,
+        clock_s: Callable[[], float],
+        stopwatch_s: Callable[[], float],
+    ) -> None:
+        self._stats = stats
+        self._pacer = pacer
+        self._clock_s = clock_s
+        self._stopwatch_s = stopwatch_s
+        self._second = 0
+        self._told = [0, 0]
+        self._gaps = cycle(_GAPS)
+        self._until_sample = next(self._gaps)
+        self.on_notable: list[Callable[[Notable], None]] = []
+        self.on_sample: list[Callable[[Key, Kind], None]] = []
+
+    def began(self, jobs: Sequence[AnyJob]) -> None:
+        """Count the requests among these jobs."""
+        stats, jobs = self._stats, [job for job in jobs if job.is_counted]
+        if gets := [job.change for job in jobs].count(None):
+            stats.counters.node_gets += gets
+            stats.gets_at_work += gets
+            stats.gets.add(gets)
+        if puts := len(jobs) - gets:
+            stats.counters.node_puts += puts
+            stats.puts_at_work += puts
+            stats.puts.add(puts)
+        at = 0
+        while (at := at + self._until_sample) <= len(jobs):
+            self._until_sample = next(self._gaps)
+            for sampled in self.on_sample:
+                sampled(jobs[at - 1].key, _kind_of(jobs[at - 1]))
+        self._until_sample = at - len(jobs)
+
+    def ended(self, jobs: Sequence[AnyJob]) -> None:
+        """Note what became of jobs that have begun."""
+        stats, now_s, observe = self._stats, self._stopwatch_s(), self._pacer.observe
+        for job in jobs:
+            took_s = now_s - job.began_s
+            if job.error is not None or took_s >= SLOW_S:
+                self._report_job(job, took_s)
+            if not job.is_counted:
+                continue
+            if job.change is None:
+                stats.gets_at_work -= 1
+                if job.error is None and job.has_read:
+                    job.size_bytes = stats.answered(job.state)
+                if job.is_timed:
+                    stats.get_latency.add(took_s)
+                    observe(took_s)
+            else:
+                stats.puts_at_work -= 1
+                if job.is_timed and job.trace is None:  # or it includes the wait for the receipt
+                    stats.put_latency.add(took_s)
+                    observe(took_s)
+
+    def _report_job(self, job: AnyJob, took_s: float) -> None:
+        error = job.error if isinstance(job.error, DynamoError) else None
+        if error is not None and job.is_counted:
+            self._stats.counters.reads_unmet += job.change is None
+            self._stats.counters.writes_unmet += job.change is not None
+        if not (job.is_counted or (job.forwarded and job.account)) or not self.allows(error):
+            return
+        receipt = Receipt()
+        if job.account is not None:
+            took_ms = round(took_s * 1000, 3)
+            known = replace(job.account(), took_ms=took_ms, met_ms=None if error else took_ms)
+            if job.forwarded is not None:
+                known = replace(known, forwarded_by=job.forwarded[0])
+            is_reading = job.sends_until_s and not (job.has_read or isinstance(job.change, Store))
+            receipt = (
+                Receipt(read=known) if job.change is None or is_reading else Receipt(write=known)
+            )
+        self.report(Notable(job.key, _kind_of(job), took_s, error, receipt, job.owner))
+
+    def allows(self, error: DynamoError | None) -> bool:
+        """Count a request that ended so. Returns whether it may be told."""
+        if (second := int(self._clock_s())) != self._second:
+            self._second, self._told = second, [0, 0]
+        self._told[error is None] += 1
+        return self._told[error is None] <= NOTABLE_PER_S_MAX
+
+    def report(self, request: Notable) -> None:
+        """Tell of a request that `allows` has let through."""
+        for noted in self.on_notable:
+            noted(request)
+
+
+def _kind_of(job: AnyJob) -> Kind:
+    change = job.change
+    if isinstance(change, Store) and is_tombstone(change.value):
+        return "put" if decode_value(change.value).is_touch else "delete"
+    return "get" if change is None else "put"

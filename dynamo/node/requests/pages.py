@@ -1,0 +1,236 @@
+"""The two ways of a job. All jobs of one turn of the loop are a *page*, which needs no task.
+
+A page sends one message to each peer, and counts the answers in integers. It can only accept a key
+or decline it. A job that it declines goes on alone in a task (`reads/reader.py`,
+`writes/writer.py`), which has a tally, stand-ins and hints, and makes every refusal. The job takes
+over what the page has sent and heard, so nothing is waited for twice, and no write is repeated.
+"""
+
+import asyncio
+import logging
+import math
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.datatypes.operations import Update
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.figures import Count, Figure
+from dynamo.core.siblings import Heads
+from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
+from dynamo.node.part import Part
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import AnyJob, Reason
+from dynamo.node.requests.observing import Observers
+from dynamo.node.requests.reads.read_pages import ReadPages
+from dynamo.node.requests.reads.reader import Reader
+from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.updates import updater
+from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before
+from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
+from dynamo.node.requests.writes.whole_contexts import WholeContexts
+from dynamo.node.requests.writes.write import tally_of
+from dynamo.node.requests.writes.write_pages import WritePages
+from dynamo.node.requests.writes.writer import Writer
+
+log = logging.getLogger(__name__)
+
+PAGE_KEYS_MAX: Final = 256
+"""So many writes take the event loop for about 10 ms."""
+
+PAGED_BYTES_MAX: Final = 16 * 2**10
+"""A larger change gains nothing from a page."""
+
+
+class Pages(Part):
+    """Begins and ends all jobs of a node."""
+
+    def __init__(
+        self,
+        env: Environment,
+        versions: VersionGenerator,
+        contexts: WholeContexts,
+        searching: Searching,
+        observers: Observers,
+    ) -> None:
+        self._env = env
+        self._observers = observers
+        self._bytes_max = min(PAGED_BYTES_MAX, env.state_bytes_max)
+        self._reads = ReadPages(env, self._were_read, self._decline)
+        self._writes = WritePages(env, versions, self._accept, self._decline)
+        self._forwarding = Forwarding(env, self._accept, self._decline)
+        self._reader = Reader(env, searching)
+        self.writer = Writer(env, self._reader, self._writes, self._forwarding, contexts)
+        self._open: list[AnyJob] = []
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+        self._paged = 0
+        self._declined = Counter[Reason]()
+
+    def figures(self) -> Sequence[Figure]:
+        def declined(why: Reason) -> Count:
+            meaning = f"keys that a page declined because {why.value}"
+            read: Callable[[], int] = partial(self._declined.__getitem__, why)
+            return Count(f"keys_declined_{why.name.lower()}", meaning, read)
+
+        paged = Count("keys_paged", "keys that a page served", lambda: self._paged)
+        return [paged, *map(declined, Reason)]
+
+    def begin(self, job: AnyJob) -> None:
+        """Add a job to the page of this turn."""
+        job.began_s = self._env.stopwatch_s()
+        if not self._open:
+            self._env.loop.call_soon(self._begin_open)
+        self._open.append(job)
+
+    async def close(self) -> None:
+        """End the jobs that go on alone. Those that are declined later end at once."""
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+    # -- pages -----------------------------------------------------------------------------------
+
+    def _begin_open(self) -> None:
+        jobs, self._open, fetcher = self._open, [], self._env.replica.fetcher
+        self._observers.began(jobs)
+        for start in range(0, len(jobs), PAGE_KEYS_MAX):
+            page = jobs[start : start + PAGE_KEYS_MAX]
+            if fetcher.is_cold:
+                keys, until_s = [job.encoded for job in page], min(job.deadline_s for job in page)
+                writes = any(job.change is not None for job in page)
+                fetcher.for_page(keys, until_s, partial(self._serve, page), indexed=writes)
+            else:
+                self._serve(page)
+
+    def _serve(self, page: list[AnyJob]) -> None:
+        reads: list[AnyJob] = []
+        writes: list[AnyJob] = []
+        for job in page:
+            if job.trace is not None:
+                self._decline(job, Reason.TRACE)
+            elif job.change is None:
+                reads.append(job)
+            elif self._is_for_here(job, job.change):
+                (writes if type(job.change) is Store else reads).append(job)
+        if reads:
+            self._reads.begin(reads)
+        if writes:
+            self._writes.begin(writes)
+
+    def _is_for_here(self, job: AnyJob, change: Store | Update) -> bool:
+        """Whether this page goes on with a write. If not, it is forwarded or declined."""
+        env, quorum = self._env, job.write
+        route = env.view.route(job.encoded, quorum.n, sloppy=quorum.sloppy)
+        is_coordinator, why = route.is_coordinator(env.me), None
+        if _size_bytes(change) > self._bytes_max:
+            why = Reason.LARGE
+        elif job.forwarded is not None:
+            if not is_coordinator or job.forwarded[1].epoch != route.epoch:
+                why = Reason.PLACEMENT
+        elif (job.is_ordered or not is_coordinator) and (
+            first := coordinators_before(env.me, route)
+        ):
+            self._forwarding.begin(job, route, first[0])
+            return False
+        elif not is_coordinator:
+            why = Reason.PLACEMENT
+        if why is None and isinstance(change, Store):
+            why = Reason.CONTEXT if isinstance(change.context, Heads) else None
+        elif why is None and (
+            len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms
+        ):
+            try:
+                tally_of(route, quorum)
+            except QuorumError:  # nothing is read for a write that would be refused
+                why = Reason.PLACEMENT
+        if why is not None:
+            self._decline(job, why)
+            return False
+        job.route = route
+        if isinstance(change, Store):
+            job.sends_until_s = env.loop.time() + env.stragglers_s_max
+        else:
+            updater.begin_read(env, job)
+        return True
+
+    def _were_read(self, jobs: list[AnyJob]) -> None:
+        reads, updates = [], []
+        for job in jobs:
+            change = job.change
+            if job.known or (job.session if change is None else change.context):
+                self._decline(job, Reason.CONTEXT)
+            elif change is None:
+                reads.append(job)
+            elif self._may_settle(job):
+                self._decline(job, Reason.EXPIRY)
+            else:
+                job.route = self._writes.route_of(job)  # other nodes may be reachable now
+                updates.append(job)
+        if reads:
+            self._accept(reads)
+        if updates:
+            self._writes.begin(updates)
+
+    def _may_settle(self, job: AnyJob) -> bool:
+        try:
+            return updater.may_settle(self._env, job)
+        except CodecError:  # the job finds that too
+            return True
+
+    def _accept(self, jobs: list[AnyJob]) -> None:
+        self._paged += len(jobs)
+        self._end(jobs)
+
+    # -- alone -----------------------------------------------------------------------------------
+
+    def _decline(self, job: AnyJob, why: Reason) -> None:
+        self._declined[why] += 1
+        job.task = task = self._env.loop.create_task(self._alone(job), name="job")
+        self._tasks.add(task)
+        task.add_done_callback(partial(self._ended_alone, job))
+        if self._is_closed or job.on_done is None:
+            task.cancel()
+
+    async def _alone(self, job: AnyJob) -> None:
+        try:
+            await (self._reader.get(job) if job.change is None else self.writer.write(job))
+        except DynamoError as error:
+            job.error = error.with_traceback(None)  # whose frames hold the value
+        except Exception as error:  # whatever it is, the request must hear of it
+            job.error = error
+
+    def _ended_alone(self, job: AnyJob, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if task.cancelled():
+            job.error = None if job.on_done is None else OutcomeUnknown("this node is stopping")
+        for attempt in job.reading, job.writing:
+            if attempt is not None:
+                attempt.done.cancel()
+        job.task = job.reading = job.writing = job.answer = None
+        self._end([job])
+
+    def _end(self, jobs: list[AnyJob]) -> None:
+        for job in jobs:
+            if job.error is None and (job.updated or job.return_state or job.session):
+                self.writer.conclude(job)
+        self._observers.ended(jobs)
+        for job in jobs:
+            on_done, job.on_done, job.account, job.is_over = job.on_done, None, None, True
+            if on_done is None:
+                job.error = None
+                continue
+            try:
+                on_done(job)
+            except Exception:  # the other jobs must still be told
+                log.exception("the end of a request could not be handled")
+
+
+def _size_bytes(change: Store | Update) -> float:
+    try:
+        return len(change.value if isinstance(change, Store) else pack(change))
+    except OverflowError:  # of a number; it must not fail the other jobs
+        return math.inf

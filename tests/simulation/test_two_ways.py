@@ -1,0 +1,114 @@
+"""A page and a job that goes on alone give the same answers, and store the same bytes."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
+from dynamo.core.figures import named
+from dynamo.core.ids import encode_key
+from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.siblings import EMPTY
+from dynamo.core.touches import touch_until
+from dynamo.core.values import Value
+from dynamo.errors import DynamoError
+from dynamo.node.requests.job import Reason
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
+
+pytestmark = pytest.mark.simulation
+
+KEYS = [key_of(f"k{number}") for number in range(8)]
+NEVER_MS = 2**45
+OPERATIONS = [
+    Increment(Kind.STRING, 1),
+    SetText(b"7"),
+    SetText(b"x", only_if="missing"),
+    Add(Kind.SET, (b"member",)),
+    Touch(NEVER_MS),
+    Take(),
+    Delete(),
+]
+VALUES = [
+    Value(body=b"one", modified_at_ms=1),
+    Value(body=b"two", modified_at_ms=2, expires_at_ms=NEVER_MS),
+    Value(body=b"", content_type="", deleted=True),
+    touch_until(NEVER_MS + 1),
+]
+
+
+def drawn_job(rng, at, key, context):
+    """Each read quorum includes one of any two replicas, so no answer is left to chance."""
+    read = ReadQuorum(n=3, r=rng.choice([2, 3]), notfound_ok=rng.random() < 0.8)
+    write = WriteQuorum(n=3, w=rng.randint(1, 3))
+    if (kind := rng.random()) < 0.3:
+        return at.get(key, replace(read, notfound_ok=True), timeout_s=5)
+    if KEYS.index(key) % 2 and kind < 0.95:
+        update = Update(tuple(rng.choices(OPERATIONS, k=rng.randint(1, 2))))
+        return at.update(key, update, read, write, timeout_s=5, is_ordered=rng.random() < 0.5)
+    what = rng.choice(VALUES), rng.choice([None, context]), write, rng.choice([*Conflicts])
+    return at.put(key, *what, timeout_s=5, return_state=rng.random() < 0.5)
+
+
+async def answer(job):
+    try:
+        await job
+    except DynamoError as error:
+        return type(error), error.definite
+    shows_state = job.change is None or job.return_state
+    return shows_state and encode_siblings(job.state), job.results, job.clock
+
+
+def history(seed, *, declines):
+    """All answers and stored states of some waves of jobs, and the figures of the nodes."""
+    rng, told, figures = Random(seed), [], Counter()
+
+    async def wave(node, contexts):
+        jobs = [drawn_job(rng, node.coordinator, key, contexts.get(key)) for key in KEYS]
+        told.extend(await asyncio.gather(*map(answer, jobs)))
+        contexts.update({job.key: job.state.context() for job in jobs if job.change is None})
+
+    async def scenario(world):
+        await world.start_all()
+        contexts, now_ms = {}, world.node("n1").cluster_ms()
+        for node in world.running():
+            pages = node.coordinator.pages
+            # The ways differ in speed, and so in the time of a write and in the order of the keys.
+            object.__setattr__(pages._env, "cluster_ms", lambda: now_ms)
+            node.time.now_ms = node.time.passed_ms = lambda: now_ms
+            minter = node.stores.objects._minter
+            minter.mint = lambda minter=minter: (minter.actor, 0)
+            if declines:
+                pages._serve = lambda page, to=pages._decline: [to(j, Reason.LATE) for j in page]
+        for number in range(12):
+            await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
+            await asyncio.sleep(0.5)
+            stores = [node.stores.objects for node in world.running()]
+            told.append([store.get(encode_key(key)) for store in stores for key in KEYS])
+            missed = EMPTY.write(bytes([number + 1]) * 8, encode_value(VALUES[0]), {}, 0)
+            for name in rng.sample(primaries(world.node("n1"), KEYS[0]), 2):
+                merge = world.node(name).stores.objects.merge
+                merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
+            await asyncio.sleep(0.1)
+        for node in world.running():
+            figures.update(named(node.coordinator.pages.figures()))
+
+    settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
+    in_world(seed, Options(nodes=4, settings=settings), scenario)
+    return told, figures
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_both_ways_give_the_same_answers_and_store_the_same_bytes(seed):
+    paged, figures = history(seed, declines=False)
+    alone, figures_alone = history(seed, declines=True)
+    assert paged == alone
+    assert figures["keys_paged_total"] > 60
+    assert figures_alone["keys_paged_total"] == 0
