@@ -34,6 +34,7 @@ async def exchange(port, request, end=None):
         pass
     finally:
         writer.transport.abort()
+    assert not end or last.endswith(end), "the answer was cut short, so it was not measured"
     return first
 
 

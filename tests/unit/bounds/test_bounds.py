@@ -9,7 +9,7 @@ at full size.
 import pytest
 
 from dynamo.api import pace
-from dynamo.resp import output
+from dynamo.resp import connection, output, plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
 from tests.unit.bounds import http_requests, redis_requests
@@ -25,6 +25,13 @@ TURN_CALLS_MAX = 10 * 10**6
 FIXED_BYTES = 3 * 10**6
 FIXED_CALLS = {"redis": 30_000, "http": 200_000}
 """What does not shrink: 64 keys side by side, the 1,000 keys of a bulk request."""
+
+
+@pytest.fixture(autouse=True)
+def no_hurry(monkeypatch):
+    """A deadline would spare a slow machine some of the work."""
+    monkeypatch.setattr(connection, "STALL_S_MAX", 1800.0)
+    monkeypatch.setattr(plans, "TIMEOUT_S", 1800.0)
 
 
 def scaled_settings(monkeypatch, size_bytes):
@@ -59,7 +66,10 @@ async def redis_costs(commands, size_bytes, settings):
             for name, request in redis_requests.requests(command, size_bytes).items():
                 await at.talk.pipeline(("DEL", 1), fill)
                 sent = redis_requests.in_database(database, request)
-                cost = await cost_of(exchange(at.server.port, sent, redis_requests.END))
+                end = None if command.name == "quit" else redis_requests.END
+                if command.name == "quit":
+                    sent += redis_requests.encoded("QUIT")
+                cost = await cost_of(exchange(at.server.port, sent, end))
                 assert cost.answer.startswith(b"+OK"), (command.name, name)
                 costs[command.name, name] = cost
     return costs
