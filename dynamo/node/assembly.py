@@ -29,6 +29,7 @@ from dynamo.node.coverage.listing import Listing
 from dynamo.node.coverage.query_answers import QueryAnswers
 from dynamo.node.coverage.restoring import Restoring
 from dynamo.node.elasticity import Elasticity
+from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.bucket_properties import BucketProperties
 from dynamo.node.membership.bucket_types import BucketTypes
@@ -189,6 +190,15 @@ class Assembly(ABC):
             self.replica.fetcher,
         )
         self._send = self.dispatch.send
+        self._host = Host(
+            self._loop.time,
+            self.stopwatch_s,
+            wall_ms,
+            self.cluster_ms,
+            rng,
+            self._send,
+            self.stats.counters,
+        )
         publisher = Publisher(self.view, self._memory, self.links.gossip)
         self.upgrade = Upgrade(
             self.view,
@@ -208,9 +218,7 @@ class Assembly(ABC):
         self._searching = self._make_searching()
         self.coordinator = self._make_coordinator()
         self.forwarded = self.coordinator.forwarded
-        self.request_log = RequestLog(
-            self.view, self.replica, self._send, self._loop.time, self.stopwatch_s
-        )
+        self.request_log = RequestLog(self.view, self.replica, self._host)
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.listing = self._make_listing()
         self.dumping, self.restoring = self._make_dumps()
@@ -358,11 +366,7 @@ class Assembly(ABC):
             self.stores,
             self.maintenance,
             publisher,
-            self._send,
-            self.stats.counters,
-            self.rng,
-            self._loop.time,
-            self.wall_ms,
+            self._host,
             self.config,
             requests_at_work=lambda: self.stats.gets_at_work + self.stats.puts_at_work,
             take_writes=self.replica.take_writes,
@@ -410,12 +414,8 @@ class Assembly(ABC):
         return Maintenance(
             self.view,
             self.stores,
-            self._send,
+            self._host,
             self._tasks,
-            self.stats.counters,
-            self.rng,
-            self._loop.time,
-            self.wall_ms,
             self.time.passed_ms,
             self.config,
             is_serving=lambda: self.serving,
@@ -513,9 +513,7 @@ class Assembly(ABC):
             self.gate,
             self.witnesses,
             recorder,
-            self._loop.time,
-            self.wall_ms,
-            self.cluster_ms,
+            self._host,
             is_serving=lambda: self.serving,
         )
         return Reports(
@@ -524,9 +522,7 @@ class Assembly(ABC):
             own,
             recorder,
             self.coordinator,
-            self._send,
-            self._loop.time,
-            self.wall_ms,
+            self._host,
             cluster_name=self.cluster.name,
             statistics=self.statistics.read,
             programs=self.upgrade.programs,

@@ -8,7 +8,6 @@ copying, leaving     this node's own part in a move
 """
 
 import logging
-import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -19,7 +18,7 @@ from dynamo.core.cluster.placement import NAME, Seat, SeatState
 from dynamo.core.moves.survey import OBSTACLE_CHARS_MAX, Progress
 from dynamo.core.moves.transitions import founded
 from dynamo.errors import OutcomeUnknown
-from dynamo.node.calls import Send
+from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -31,7 +30,6 @@ from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.steering import Steering
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
-from dynamo.node.stats import Counters
 from dynamo.node.stores import Stores
 from dynamo.node.sync.new_replicas import Copying
 from dynamo.node.sync.pace import Pace
@@ -66,11 +64,7 @@ class Elasticity:
         stores: Stores,
         maintenance: Maintenance,
         publisher: Publisher,
-        send: Send,
-        counters: Counters,
-        rng: random.Random,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
+        host: Host,
         config: NodeConfig,
         *,
         requests_at_work: Callable[[], int],
@@ -79,11 +73,12 @@ class Elasticity:
         on_founding: Callable[[int, bool], Awaitable[None]],
         planner: Planner,
     ) -> None:
+        send, counters, rng, clock_s = host.send, host.counters, host.rng, host.clock_s
         self._view = view
         self._engine = engine
         self._refill = stores.refill
         self._publisher = publisher
-        self._wall_ms = wall_ms
+        self._wall_ms = host.wall_ms
         self._on_founding = on_founding
         self._founding_tries = 0
         self._planner = planner

@@ -4,13 +4,12 @@ No client waits for them, so one pacer limits them all (`pacing.py`). They do no
 other, but work on the same stores, so some can be switched off while the others continue.
 """
 
-import random
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
 from dynamo.config import NodeConfig
-from dynamo.node.calls import Send
+from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.part import Part
@@ -18,7 +17,6 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrubbing import Scrubbing
 from dynamo.node.requests.writes.version_generator import VersionGenerator
-from dynamo.node.stats import Counters
 from dynamo.node.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
@@ -56,13 +54,9 @@ class Maintenance:
         self,
         view: ClusterView,
         stores: Stores,
-        send: Send,
+        host: Host,
         tasks: Tasks,
-        counters: Counters,
-        rng: random.Random,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
-        cluster_ms: Callable[[], int],
+        passed_ms: Callable[[], int],
         config: NodeConfig,
         *,
         is_serving: Callable[[], bool],
@@ -75,19 +69,17 @@ class Maintenance:
         Args:
             view: the cluster.
             stores: the data on the node's disk.
-            send: sends a request to a node, also to this one.
+            host: clocks, randomness, messages and counters.
             tasks: own the background tasks.
-            counters: count what the jobs do.
-            rng: chooses the order of comparisons.
-            clock_s: the loop's clock.
-            wall_ms: the wall clock, for the age of hints and the pacer's lulls.
-            cluster_ms: the time by which values expire.
+            passed_ms: the cluster time that has surely passed; expired keys are collected by it.
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
             keep_moved_s: how long copies are kept after they have moved to other nodes.
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """
+        send, counters, rng = host.send, host.counters, host.rng
+        clock_s, wall_ms = host.clock_s, host.wall_ms
         call_timeout_s = config.replica_timeout_s
         self.pacer = Pacer(
             clock_s,
@@ -146,10 +138,8 @@ class Maintenance:
             view,
             stores.trees,
             stores.objects,
-            send,
+            host,
             self.pacer,
-            counters,
-            clock_s,
             keep_s=keep_moved_s,
             call_timeout_s=call_timeout_s,
             page_bytes_max=self.pulling.page_bytes_max,
@@ -176,7 +166,7 @@ class Maintenance:
                 self.pacer,
                 Allowance(clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s),
                 counters,
-                cluster_ms,
+                passed_ms,
                 collects=config.tombstone_collection,
             )
 
@@ -189,7 +179,7 @@ class Maintenance:
             stores.hints,
             stores.trees,
             stores.watch,
-            cluster_ms,
+            passed_ms,
             forget_detached=versions.forget,
             has_detached=versions.has_detached,
         )

@@ -9,6 +9,7 @@ from dynamo.core.reports.holdings import Hints, KeptHints
 from dynamo.core.reports.key_copies import Excerpt, excerpt_of
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
+from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import Gate
@@ -30,9 +31,7 @@ class OwnReports:
         gate: Gate,
         witnesses: Witnesses,
         recorder: Recorder,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
-        cluster_ms: Callable[[], int],
+        host: Host,
         *,
         is_serving: Callable[[], bool],
     ) -> None:
@@ -43,10 +42,10 @@ class OwnReports:
         self._gate = gate
         self._witnesses = witnesses
         self._recorder = recorder
-        self._clock_s = clock_s
-        self._started_s = clock_s()
-        self._wall_ms = wall_ms
-        self._cluster_ms = cluster_ms
+        self._clock_s = host.clock_s
+        self._started_s = host.clock_s()
+        self._wall_ms = host.wall_ms
+        self._cluster_ms = host.cluster_ms
         self._is_serving = is_serving
 
     def vitals(self) -> Vitals:

@@ -30,7 +30,7 @@ from dynamo.core.reports.vitals import (
     Vitals,
 )
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send
+from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part
@@ -62,9 +62,7 @@ class Reports(Part):
         own: OwnReports,
         recorder: Recorder,
         coordinator: Coordinator,
-        send: Send,
-        clock_s: Callable[[], float],
-        wall_ms: Callable[[], int],
+        host: Host,
         *,
         cluster_name: str,
         statistics: Callable[[], object],
@@ -76,14 +74,14 @@ class Reports(Part):
         self.moves = Shared(move_status, MOVES_FRESH_S, self.stamp)
         self._view = view
         self._heartbeats = heartbeats
-        self._wall_ms = wall_ms
+        self._wall_ms = host.wall_ms
         self._cluster_name = cluster_name
         self._programs = programs
-        self._journal = Journal(view, heartbeats, wall_ms)
-        traffic = TrafficLog(clock_s)
+        self._journal = Journal(view, heartbeats, host.wall_ms)
+        traffic = TrafficLog(host.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
-        self.inquiry = Inquiry(view, send, clock_s)
+        self.inquiry = Inquiry(view, host.send, host.clock_s)
         self.inquiry.offers |= {
             "vitals": lambda _: own.vitals(),
             "hints": lambda _: own.hints(),

@@ -19,7 +19,8 @@ from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import Key, decode_key, encode_key
 from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.node.calls import DONE, Send
+from dynamo.node.calls import DONE
+from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.node.replica.replica import Replica
@@ -53,15 +54,13 @@ class RequestLog(Part):
         self,
         view: ClusterView,
         replica: Replica,
-        send: Send,
-        clock_s: Callable[[], float],
-        stopwatch_s: Callable[[], float],
+        host: Host,
     ) -> None:
         self._view = view
         self._replica = replica
-        self._send = send
-        self._clock_s = clock_s
-        self._stopwatch_s = stopwatch_s
+        self._send = host.send
+        self._clock_s = host.clock_s
+        self._stopwatch_s = host.stopwatch_s
         # By task: a context variable would pass into the jobs and timers that a request starts.
         self._running: dict[object, _Running] = {}
         self._second = 0

@@ -14,16 +14,16 @@ been made a moment before these had them (`core/backups.py`).
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError
-from dynamo.node.calls import Send, call, committed, give
+from dynamo.node.calls import call, committed, give
+from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.stats import Counters
 from dynamo.node.sync.partition_pages import held_digests
 from dynamo.node.sync.primaries import primaries_of
 from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests
@@ -54,10 +54,8 @@ class Orphans(Part):
         view: ClusterView,
         trees: Trees,
         objects: ObjectStore,
-        send: Send,
+        host: Host,
         pacer: Pacer,
-        counters: Counters,
-        clock_s: Callable[[], float],
         *,
         keep_s: float,
         call_timeout_s: float,
@@ -67,17 +65,19 @@ class Orphans(Part):
         self._view = view
         self._trees = trees
         self._objects = objects
-        self._send = send
+        self._send = host.send
         self._pacer = pacer
-        self._counters = counters
+        self._counters = host.counters
         self._call_timeout_s = call_timeout_s
         self._bytes_max = page_bytes_max // 2
-        self._clock_s = clock_s
+        self._clock_s = host.clock_s
         self._dropping: set[int] = set()  # its trees are ahead of the disk until the commit
         self._refusal = ""
         self._aged_epoch = 1
         self._ageing: deque[tuple[float, int]] = deque()  # until when, and which epoch
-        view.on_placement.append(lambda: self._ageing.append((clock_s() + keep_s, view.ring.epoch)))
+        view.on_placement.append(
+            lambda: self._ageing.append((host.clock_s() + keep_s, view.ring.epoch))
+        )
 
     def handlers(self) -> Handlers:
         return {ReadDigests: answered_by(self._digests)}
