@@ -3,7 +3,6 @@
 An item of one byte can take a hundred in memory, and decoders limit each array or map only alone.
 """
 
-from io import BytesIO
 from typing import Final
 
 import msgpack
@@ -20,7 +19,8 @@ def items_in(packed: bytes, items_max: int) -> int:
     Raises:
         CodecError: it is no MessagePack.
     """
-    unpacker = msgpack.Unpacker(BytesIO(packed), max_buffer_size=len(packed))
+    unpacker = msgpack.Unpacker(max_buffer_size=len(packed))
+    unpacker.feed(packed)
     items = claimed = 0
     try:
         while max(items, claimed) <= items_max and (at := unpacker.tell()) < len(packed):
