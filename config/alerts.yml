@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will be full within two days. Add space or nodes."
 
+      - alert: DynamoClockInDoubt
+        expr: dynamo_clock_in_doubt == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses keys with a TTL. Set the machines' clocks right."
+
       - alert: DynamoUnprotected
         expr: dynamo_unprotected == 1
         for: 15m

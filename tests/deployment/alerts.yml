@@ -60,6 +60,7 @@ tests:
       - {series: 'process_start_time_seconds{job="dynamo",instance="a"}', values: 0+60x90}
       - {series: 'dynamo_store_free_bytes{instance="b"}', values: 1000000-1000x90}
       - {series: 'dynamo_unprotected{instance="c"}', values: 1x90}
+      - {series: 'dynamo_clock_in_doubt{instance="d"}', values: 1x90}
     promql_expr_test:
       - expr: *firing
         eval_time: 90m
@@ -67,3 +68,4 @@ tests:
           - {labels: '{alertname="DynamoNodeRestarts",instance="a"}', value: 1}
           - {labels: '{alertname="DynamoFillsUp",instance="b"}', value: 1}
           - {labels: '{alertname="DynamoUnprotected",instance="c"}', value: 1}
+          - {labels: '{alertname="DynamoClockInDoubt",instance="d"}', value: 1}

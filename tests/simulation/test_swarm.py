@@ -9,7 +9,7 @@ import pytest
 
 from tests.search import SEARCH
 from tests.simulation.support.full_disks import FULL_IN_MOVE
-from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES
+from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
 from tests.simulation.support.trial import Result, run
@@ -18,7 +18,7 @@ from tests.simulation.swarm import Campaign
 pytestmark = pytest.mark.simulation
 
 SOMETIMES = (
-    *(f"trouble {kind}" for kind in LINKS + MACHINES + DISKS + LOSSES),
+    *(f"trouble {kind}" for kind in LINKS + MACHINES + TIME + DISKS + LOSSES),
     f"trouble {FULL_IN_MOVE}",
     "writes ok",
     "writes fail",
@@ -39,6 +39,10 @@ SOMETIMES = (
     "updates info",
     "members removed",
     "claims won",
+    "leases won",
+    "commands info",
+    "pauses in commands",
+    "sliding increments",
     "read_repairs",
     "stand_ins_asked",
     "coord_redirs",

@@ -23,6 +23,12 @@ class Offset(NamedTuple):
         """The least by which two times differ."""
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
+    def narrowed(self, earlier: "Offset", drift_ms: float) -> "Offset":
+        """This offset within an earlier one, if they agree. A slow answer says little."""
+        low_ms = max(self.low_ms, earlier.low_ms - drift_ms)
+        high_ms = min(self.high_ms, earlier.high_ms + drift_ms)
+        return Offset(low_ms, high_ms) if low_ms <= high_ms else self
+
 
 class Agreement(NamedTuple):
     """What the votes say. The defaults are for a node that knows no other clock.

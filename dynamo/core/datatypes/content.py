@@ -166,14 +166,14 @@ class Naming(Struct, frozen=True, array_like=True, gc=False):
     at_ms: int
 
 
-class Content(Struct, array_like=True, omit_defaults=True, gc=False):
+class Content(Struct, array_like=True, gc=False):
     """All that a key holds in one life: from when it is created until it expires.
 
     Attributes:
         created_at_ms: of two kinds that were created concurrently, the later one is shown.
         expires_at_ms: by the cluster's time; None if never.
         named_by: the update that named this expiry, which may be "never". None if no update has,
-            and below level 3.
+            and below level 3. Release 0.2.0 ignores this field.
     """
 
     kind: Kind

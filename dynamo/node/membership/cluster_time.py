@@ -34,6 +34,7 @@ KEPT_S: Final = 3600.0
 JUMP_MS: Final = 1000
 TIE_MS_MAX: Final = 2000
 
+_DRIFT_MS_PER_S: Final = 1.0  # NTP slews a clock by at most 0.5
 _VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
 
 
@@ -167,6 +168,8 @@ class ClusterTime(Part):
             self._heard.clear()
         elif has_moved:  # this machine may have been paused with both its clocks
             self._ask_again = self._heard.keys() - {node}
+        elif before is not None:
+            offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._heard[node] = own_ms, _Heard(offset, came_s)
         self._count_votes()
 

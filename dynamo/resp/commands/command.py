@@ -21,7 +21,7 @@ TIMEOUT_S: Final = 4.0
 class Totals:
     """Of all connections: how many were made and are open, their commands, their large input."""
 
-    started_s: float
+    started_s: float = 0.0
     made: int = 0
     open: int = 0
     commands: int = 0
@@ -43,7 +43,7 @@ class Client:
     origin: Origin
     memory: AnswerMemory
     number: int
-    totals: Totals
+    totals: Totals = field(default_factory=Totals)
     name: bytes | None = None
     protocol: int = 2
     database: Bucket = DATABASES[0]

@@ -5,6 +5,7 @@ of the same link), which is nothing that could not happen.
 
     links       cut, isolate, split, bridge, ring, swizzle, flap, reset
     machines    kill, power, freeze, clock
+    time        one clock, suspend: most clocks stay right, so the true time can be judged
     disks       full, flush, full in move
     losses      wipe, tail, rot: what was durable is gone; on one machine of a world at most
 
@@ -31,6 +32,7 @@ CLOCK_JUMP_MS_MAX = 60_000
 
 LINKS = ("cut", "isolate", "split", "bridge", "ring", "swizzle", "flap", "reset")
 MACHINES = ("kill", "power", "freeze", "clock")
+TIME = ("one clock", "suspend")
 DISKS = ("full", "flush")
 LOSSES = ("wipe", "tail", "rot")
 
@@ -89,6 +91,8 @@ class Nemesis:
             "power": self._power_cut,
             "freeze": self._freeze,
             "clock": self._turn_clock,
+            "one clock": self._turn_one_clock,
+            "suspend": self._suspend,
             "full": self._fill_disk,
             FULL_IN_MOVE: partial(fill_in_move, world),
             "flush": self._fail_flush,
@@ -274,6 +278,30 @@ class Nemesis:
         """A clock on the wall jumps, and stays wrong."""
         name = rng.choice(self._world.names)
         self._world.set_clock(name, rng.randint(-CLOCK_JUMP_MS_MAX, CLOCK_JUMP_MS_MAX))
+        return True
+
+    async def _turn_one_clock(self, rng: random.Random, lasts_s: float) -> bool:
+        """The clock of one machine, always the same, jumps by seconds or by an hour, or back."""
+        name = self._world.rng("one clock").choice([*self._world.machines][:3])
+        skew_ms = rng.choice([0, rng.randint(5000, CLOCK_JUMP_MS_MAX), 3_600_000])
+        self._world.set_clock(name, rng.choice([-1, 1]) * skew_ms)
+        return True
+
+    async def _suspend(self, rng: random.Random, lasts_s: float) -> bool:
+        """All machines sleep, or one. Monotonic clocks stand still meanwhile."""
+        world, machine = self._world, self._running(rng)
+        if machine is None or machine.frozen or rng.random() < 0.5:
+            world.suspend_all(rng.choice([3.0, 30.0, 8 * 3600.0]))
+            return True
+        process, lasts_s = machine.process, max(lasts_s, 1.5)
+        self._note(f"{machine.name} is suspended")
+        world.freeze(machine.name)
+        while machine.frozen and lasts_s > 0:  # another trouble may end it early
+            await asyncio.sleep(0.05)
+            lasts_s -= 0.05
+            machine.slept_s += 0.05 * machine.frozen
+        if machine.process is process:
+            world.thaw(machine.name)
         return True
 
     # -- disks -------------------------------------------------------------------------------------

@@ -23,8 +23,9 @@ from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.datatypes import keys_in
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
-from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, Troubles
+from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME, Troubles
 from tests.simulation.support.operators import Changes
+from tests.simulation.support.redis_clients import ALONE, SLIDING, STYLES, Commands
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
 from tests.simulation.support.seekers import draw_keys
 from tests.simulation.support.sides import BOTH_SIDES
@@ -52,7 +53,7 @@ QUEUED_BYTES_MAX = 4500
 """Three or four writes."""
 
 NAMED_SEEDS = 1000
-"""Tests rely on what the seeds below this draw, so only higher ones draw machines."""
+"""Tests rely on what the seeds below this draw, so only higher ones draw machines and commands."""
 
 CLOCKS_MS = 50
 CLOCKS_FAR_MS = 60_000
@@ -75,6 +76,7 @@ class Plan:
         datatype_keys: those of the clients of data types; none if there are no such clients.
         sought_keys: those of the clients that query; likewise.
         accidents: the mistakes that operators make.
+        commands: what Redis clients do.
     """
 
     options: Options
@@ -88,6 +90,7 @@ class Plan:
     datatype_keys: Sequence[str] = ()
     sought_keys: Sequence[str] = ()
     accidents: Sequence[str] = ()
+    commands: Commands = field(default_factory=Commands)
 
     @property
     def has_losses(self) -> bool:
@@ -111,6 +114,7 @@ def draw(seed: int) -> Plan:
         options = _with_machines(random.Random(f"{seed}/machines"), plan.options)
         sought_keys = draw_keys(seed, plan.mix.keys[-1].partition("/")[0])
         plan = replace(plan, options=options, sought_keys=sought_keys)
+        plan = _with_commands(random.Random(f"{seed}/commands"), plan)
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()
@@ -132,6 +136,27 @@ def _with_machines(rng: random.Random, options: Options) -> Options:
     """In some worlds nodes say that they share machines, and in some planning takes time."""
     shared = rng.randint(1, 4) if rng.random() < 0.2 else 0
     return replace(options, shared=shared, planning_s=rng.choice([0.0, 0.0, 0.0, 0.0, 0.3]))
+
+
+def _with_commands(rng: random.Random, plan: Plan) -> Plan:
+    """Redis clients are promised something only while no disk forgets and most clocks are right."""
+    if plan.has_losses or rng.random() < 0.4:
+        return plan
+    kinds = [kind for kind in plan.troubles.kinds if kind != "clock"]
+    kinds += [kind for kind in TIME if rng.random() < 0.3] or ["split"]
+    commands = Commands(
+        styles=rng.sample(list(STYLES), rng.randint(1, 3))
+        + [style for style in ALONE if rng.random() < 0.4],
+        ttls_s=rng.choice([(0.3, 1), (1, 3), (0.5, 3, 10)]),
+        pause_s=rng.uniform(0.1, 0.5),
+        paused=rng.choice([0.0, 0.05, 0.2]),
+        has_wrong_clock="one clock" in kinds,
+    )
+    cluster = plan.options.cluster
+    cluster = replace(cluster, bucket_types={**cluster.bucket_types, **SLIDING})
+    options = replace(plan.options, cluster=cluster, clocks_ms=CLOCKS_MS, shared=0)
+    troubles = replace(plan.troubles, kinds=kinds)
+    return replace(plan, options=options, troubles=troubles, commands=commands)
 
 
 def _draw_members(seed: int) -> Plan:

@@ -40,6 +40,7 @@ from tests.simulation.support.nemesis import DISKS, LOSSES, Nemesis
 from tests.simulation.support.newest import check_newest
 from tests.simulation.support.operators import Operators
 from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
+from tests.simulation.support.redis_clients import SLIDING, RedisClients
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.seekers import Seekers
@@ -137,6 +138,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     datatypes = DatatypeClients(world, plan)
     quorums_meet = not plan.has_losses or plan.losses_are_noticed
     seekers = Seekers(world, plan.sought_keys, quorums_meet=quorums_meet)
+    commands = RedisClients(world, plan.commands)
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
@@ -146,6 +148,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         group.create_task(visitors.run(until_s))
         group.create_task(datatypes.run(until_s))
         group.create_task(seekers.run(until_s))
+        group.create_task(commands.run(until_s))
         group.create_task(accidents.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
@@ -157,13 +160,15 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     assert not accidents.wrongs(), accidents.wrongs()
     await reshaper.finish()
     await world.all_well()
-    violations = await _quiet(world, plan) or await _judge(world, plan, history)
+    violations = await _quiet(world, plan, commands.keys) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     violations = visitors.violations + (violations or visitors.broken_rules())
     violations = violations or datatypes.broken_rules(held_in_the_end)
     violations = violations or await seekers.broken_rules()
+    violations = violations or await commands.broken_rules()
     if not violations and plan.options.settings.tombstone_collection:
-        violations = await _collected(world, plan, visitors) or await _judge(world, plan, history)
+        violations = await _collected(world, plan, visitors, commands.keys)
+        violations = violations or await _judge(world, plan, history)
         violations += visitors.broken_rules() + datatypes.broken_rules(held_in_the_end)
     if not violations and BOTH_SIDES in plan.accidents:
         wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
@@ -182,6 +187,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + visitors.counts
         + datatypes.counts
         + seekers.counts
+        + commands.counts
         + accidents.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
@@ -213,11 +219,13 @@ def _changes_seen(operators: Operators) -> Counter[str]:
 # -- waiting -------------------------------------------------------------------------------------
 
 
-async def _quiet(world: World, plan: Plan) -> list[Violation]:
+async def _quiet(world: World, plan: Plan, further: list[Key]) -> list[Violation]:
     """Wait until nothing is left to do; what still is when there was time enough."""
     keys = [key_of(name) for name in (*plan.mix.keys, *plan.visits.keys, *plan.datatype_keys)]
     keys += map(key_of, plan.sought_keys)
-    return await _nothing_left("unsettled", lambda: _unquiet(world, keys, plan), QUIET_S_MAX)
+    return await _nothing_left(
+        "unsettled", lambda: _unquiet(world, keys + further, plan), QUIET_S_MAX
+    )
 
 
 def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
@@ -244,20 +252,22 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
 
 def _n_of(world: World, plan: Plan, key: Key) -> int:
     """The `n_val` of a key in the end."""
-    if not plan.mix.follows_n_val:
+    if not plan.mix.follows_n_val and key.bucket_type.decode() not in ("redis", *SLIDING):
         return plan.n
     return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
 
 
-async def _collected(world: World, plan: Plan, visitors: Visitors) -> list[Violation]:
+async def _collected(
+    world: World, plan: Plan, visitors: Visitors, further: list[Key]
+) -> list[Violation]:
     """Wait until dead keys are gone, and all is quiet again; what is not in time."""
     keys = [key_of(name) for name in plan.mix.keys]
     within_s = COLLECTED_S_MIN + COLLECTED_IN * plan.options.cluster.stragglers_s_max
-    now_ms = EPOCH_MS + int(1000 * world.loop.time())
+    now_ms = EPOCH_MS + int(1000 * world.true_s())
     left = await _nothing_left(
         "uncollected", lambda: tombstones(world, keys) + visitors.dead(now_ms), within_s
     )
-    return left or await _quiet(world, plan)
+    return left or await _quiet(world, plan, further)
 
 
 async def _nothing_left(

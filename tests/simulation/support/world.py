@@ -120,6 +120,7 @@ class Machine:
         process: of that node.
         starts: how often a node was started here.
         skew_ms: how much the clock on the wall is fast.
+        slept_s: how long it was suspended alone, which its monotonic clock has not counted.
         thawed_s: when it was last unfrozen.
         lies: its disk says that things are durable which a power cut will take away.
         lost_s: when it last lost something that it had said was durable.
@@ -143,7 +144,7 @@ class Machine:
         self.engine: MemoryEngine | None = None
         self.starts = 0
         self.skew_ms = 0
-        self.thawed_s = 0.0
+        self.slept_s = self.thawed_s = 0.0
         self.lies = False
         self.lost_s = -math.inf
         self.gave_up: str | None = None
@@ -170,6 +171,7 @@ class World:
         trace: what happened.
         counts: what nodes that died had counted.
         cluster: the settings in common that a node finds when it starts.
+        slept_s: how long all machines were suspended together. The loop's clock has not counted it.
         placements: all that any node has used, by the birth of their cluster and their epoch.
     """
 
@@ -184,6 +186,7 @@ class World:
         self.network = Network(loop, self.rng("network"), options.weather, self.trace)
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
+        self.slept_s = 0.0
         self._crashes = self.rng("crashes")
         clocks = self.rng("clocks")
         for machine in self.machines.values():
@@ -193,6 +196,10 @@ class World:
     def rng(self, label: str) -> random.Random:
         """Dice that depend on the seed and the label alone."""
         return random.Random(f"{self._seed}/{label}")
+
+    def true_s(self) -> float:
+        """The time that has really passed."""
+        return self.loop.time() + self.slept_s
 
     @property
     def names(self) -> list[NodeId]:
@@ -237,7 +244,8 @@ class World:
                 backup=machine.backup,
                 wire=wire,
                 rng=self.rng(f"node/{label}"),
-                wall_ms=lambda: EPOCH_MS + int(self.loop.time() * 1000) + machine.skew_ms,
+                wall_ms=lambda: EPOCH_MS + int(self.true_s() * 1000) + machine.skew_ms,
+                stopwatch_s=lambda: self.loop.time() - machine.slept_s,
                 frame_bytes_max=self.options.frame_bytes_max,
                 planner=_SlowPlanner(self.options.planning_s),
             )
@@ -397,6 +405,11 @@ class World:
         """Let the clock on the wall of a machine jump."""
         self.trace.note(f"the clock of {name} is {skew_ms} ms fast")
         self.machines[NodeId(name)].skew_ms = skew_ms
+
+    def suspend_all(self, for_s: float) -> None:
+        """All machines sleep, as on a laptop: only their clocks on the walls go on."""
+        self.trace.note(f"all machines are suspended for {for_s:.1f} s")
+        self.slept_s += for_s
 
     async def calm(self) -> None:
         """End all faults, and wait until all is well."""

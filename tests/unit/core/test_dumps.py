@@ -161,6 +161,18 @@ def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order
     assert sorted(value.body for _, value in values_of(held)) == sorted(kept)
 
 
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_key_stays_deleted_whatever_its_tombstone_has_seen(is_own):
+    dumped = EMPTY.write(b"a" * 8, encode_value(Value(body=b"old", modified_at_ms=9)), {}, 0)
+    held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), {}, 0)
+    outcomes = [
+        restored(dumped, held, policy, 10, is_own=is_own, undelete=undelete)[0]
+        for policy in (Conflicts.SIBLINGS, Conflicts.LAST_WRITE_WINS)
+        for undelete in (False, True)
+    ]
+    assert outcomes == ["deleted", "restored"] * 2
+
+
 def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
     state = EMPTY
     for actor in (A, B):

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import msgpack
 import pytest
 
 from dynamo.core.codec import encode_siblings, encode_value
@@ -271,3 +272,56 @@ def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
     state = removing.merged(adding).state
     state = state.supersede(expired_dots(state, lambda: NOW_MS + 1))
     assert content_of(values_of(state), NOW_MS + 1).value == [b"kept", b"new"]
+
+
+@pytest.mark.parametrize("condition", ["later", "sooner"])
+def test_an_equal_instant_is_neither_later_nor_sooner(condition):
+    assert Copy().run(SetText(b"", expires_at_ms=5000), Touch(5000, (condition,))) == [1, 0]
+
+
+@pytest.mark.parametrize("level", [2, 3])
+def test_a_text_from_a_slow_clock_is_later_than_the_one_it_replaces(level):
+    """So it also hides what that one hid."""
+    hidden, fast = Copy(b"a"), Copy(b"b")
+    hidden.run(Assign(HASH, {b"f": b"hidden"}), now_ms=NOW_MS, level=level)
+    fast.run(Assign(HASH, {b"f": b"replaced"}), now_ms=NOW_MS + 500, level=level)
+    slow = Copy(b"c", fast.state)
+    slow.run(Assign(HASH, {b"f": b"last"}), now_ms=NOW_MS - 500, level=level)
+    assert slow.merged(hidden).value == {b"f": b"last"}
+
+
+def test_at_level_2_nothing_is_stored_that_its_nodes_cannot_read():
+    copy = Copy()
+    copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
+    copy.run(Increment(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
+    [value] = values_of(copy.state)
+    run = [2, copy.actor, 2, 1, 1]
+    assert msgpack.unpackb(value.body) == ["string", [[run], {}], NOW_MS + 1, 9000, None]
+    assert msgpack.unpackb(value.datatype_state) == {copy.actor: 2}
+
+
+def test_siblings_of_level_2_keep_their_values_and_expiry():
+    """There an entry expires with the last sibling that has it."""
+    setting, counting = Copy(b"a"), Copy(b"b")
+    setting.run(SetText(b"10", expires_at_ms=5000), level=2)
+    counting.run(Increment(STRING, 1), level=2)
+    values = values_of(setting.merged(counting).state)
+    shown = [content_of(values, now_ms) for now_ms in (4999, 5000)]
+    assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
+
+
+def test_an_assignment_beside_a_claim_replaces_it():
+    claiming, setting = Copy(b"a"), Copy(b"b")
+    claiming.run(SetText(b"claimed", "missing"), now_ms=NOW_MS + 5)
+    claiming.run(claiming.updated.confirm)
+    setting.run(SetText(b"set"))
+    assert claiming.merged(setting).value == b"set"
+
+
+def test_a_touch_of_a_replaced_value_leaves_the_new_one_its_expiry():
+    setting = Copy()
+    setting.run(SetText(b"old", expires_at_ms=9000))
+    touching = Copy(b"b", setting.state)
+    touching.run(Touch(None))
+    setting.run(SetText(b"new", expires_at_ms=2000))
+    assert setting.merged(touching).content.expires_at_ms == 2000

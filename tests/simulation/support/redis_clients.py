@@ -1,0 +1,446 @@
+"""Clients of the Redis door in a world of the swarm. `reference.py` judges what they are told.
+
+A world draws some *styles*. Each has a key, which is given up for a new one after a few commands,
+because each unknown outcome makes the rules for a key weaker. Commands come in bursts through
+several nodes, and some have a primary of their key paused in their middle.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from dynamo.api.databases import DATABASES
+from dynamo.api.logins import Origin
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Increment, Update
+from dynamo.core.ids import Key
+from dynamo.errors import DynamoError
+from dynamo.resp.commands.command import Client
+from dynamo.resp.session import Session
+from tests.simulation.support.checks import Outcome, Violation
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.process import ProcessDied
+from tests.simulation.support.reference import EVERYTHING, Change, Read, Reference, kept_alive
+
+STYLES = {
+    "counter": "incr incr incr set setex setex getset getex expire expire persist del",
+    "text": "set setex setxx mset append append getex expire persist del",
+    "hash": "hset hset hincrby hincrby hdel expire expire persist del",
+    "set": "sadd sadd sadd srem expire expire persist del",
+    "lease": "lease lease lease lease lease lease lease lease lease del",
+    "field": "hsetnx",
+    "prize": "set getdel getdel getdel",
+}
+"""The changes that are drawn for a key. They are methods of `_Key`."""
+
+ALONE = ("sliding", "rename", "multi", "scan")
+"""Styles that are methods of `RedisClients`."""
+
+SLIDING = {"sliding": {"allow_mult": True, "sloppy_quorum": True}}
+"""The bucket type of the style `sliding`, which goes through the other door."""
+
+CLIENTS = 3
+CHANGES_MAX = 24
+WAIT_S = 8.0
+
+_READS = {"hash": "HGETALL", "field": "HVALS", "set": "SMEMBERS"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Commands:
+    """What these clients do.
+
+    Attributes:
+        ttls_s: one is drawn for each TTL.
+        paused: the share of bursts in whose middle a node is paused.
+        has_wrong_clock: one clock may be wrong, so its node knows the time less exactly.
+    """
+
+    styles: Sequence[str] = ()
+    ttls_s: Sequence[float] = (0.5, 1, 3)
+    pause_s: float = 0.3
+    paused: float = 0.1
+    has_wrong_clock: bool = False
+
+    @property
+    def error_s(self):
+        """Of the cluster's time: the skew of right clocks, or the round trip to them."""
+        return 1.1 if self.has_wrong_clock else 0.06
+
+
+class Error(str):
+    """An error reply."""
+
+    __slots__ = ()
+
+
+async def redis(world, node, *commands):
+    """The replies of a node's Redis door to a pipeline of commands, each a line of words."""
+
+    async def ask(api):
+        session = Session(Client(api, Origin("127.0.0.1", True, False), api.answer_memory(), 1))
+        session.feed("".join(f"{command}\r\n" for command in commands).encode())
+        answers = b""
+        while session.has_input:
+            answers += await session.answer()
+        return answers
+
+    lines = iter((await world.ask(node, ask)).decode().splitlines())
+    return [_reply(lines) for _ in commands]
+
+
+def _reply(lines):
+    line = next(lines)
+    kind, rest = line[0], line[1:]
+    if kind in "+-":
+        return rest if kind == "+" else Error(rest)
+    if kind == ":":
+        return int(rest)
+    if rest == "-1":
+        return None
+    return next(lines) if kind == "$" else [_reply(lines) for _ in range(int(rest))]
+
+
+def _change(key, update, asked, api):
+    return api.datatypes.change(key, update, asked, 0.5)
+
+
+def _digits(number):
+    """The items of a sum of powers of 4. One that counts twice is an item that nobody has added."""
+    digits = [int(number) >> 2 * at & 3 for at in range(int(number).bit_length())]
+    return {f"{at}" if digit == 1 else f"{at} twice" for at, digit in enumerate(digits) if digit}
+
+
+class _Key:
+    """One key, and its commands. Each returns its lines and a `Change`, for the item `n`."""
+
+    def __init__(self, name, style, commands, rng):
+        self.name, self.style, self.reference = name, style, Reference(commands.error_s)
+        self.read = f"{_READS.get(style, 'GET')} {name}"
+        self._ttls_s, self._rng = commands.ttls_s, rng
+
+    def draw(self):
+        n, ttl_s = len(self.reference.changes), self._rng.choice(self._ttls_s)
+        step = getattr(self, "_" + self._rng.choice(STYLES[self.style].split()))
+        lines, effects = step(n, ttl_s, round(1000 * ttl_s))
+        lines = [line.format(key=self.name) for line in lines.split("; ")]
+        change = Change("; ".join(lines), **effects)
+        self.reference.changes.append(change)
+        return lines, change
+
+    def is_settled(self, by_s):
+        """Whether each TTL that it may have is over by then."""
+        return all(
+            one.ttl_s in (None, math.inf) or one.began_s + WAIT_S + one.ttl_s < by_s
+            for one in self.reference.changes
+        )
+
+    def items(self, reply):
+        match self.style:
+            case _ if not reply:
+                return frozenset()
+            case "counter":
+                return frozenset(_digits(reply))
+            case "hash":
+                fields = dict(zip(reply[::2], reply[1::2], strict=True))
+                return frozenset(_digits(fields.pop("sum", 0)) | fields.keys())
+            case "set" | "field":
+                return frozenset(reply)
+        return frozenset(reply.split(",")[:-1])
+
+    def _text(self, n):
+        return 4**n if self.style == "counter" else f"{n},"
+
+    def _assigns(self, n, ttl_s=math.inf):
+        return {"adds": frozenset({f"{n}"}), "removes": EVERYTHING, "ttl_s": ttl_s}
+
+    def _set(self, n, *_):
+        return f"SET {{key}} {self._text(n)}", self._assigns(n)
+
+    def _mset(self, n, *_):
+        return f"MSET {{key}} {self._text(n)} {{key}}:other x", self._assigns(n)
+
+    def _setxx(self, n, *_):
+        return f"SET {{key}} {self._text(n)} XX", self._assigns(n)
+
+    def _getset(self, n, *_):
+        return f"GETSET {{key}} {self._text(n)}", self._assigns(n)
+
+    def _setex(self, n, ttl_s, ttl_ms):
+        return f"SET {{key}} {self._text(n)} PX {ttl_ms}", self._assigns(n, ttl_s)
+
+    def _lease(self, n, ttl_s, ttl_ms):
+        claim = {"adds": frozenset({f"{n}"}), "ttl_s": ttl_s, "is_claim": True}
+        return f"SET {{key}} {n}, NX PX {ttl_ms}", claim
+
+    def _hsetnx(self, n, *_):
+        return f"HSETNX {{key}} holder {n}", {"adds": frozenset({f"{n}"}), "is_claim": True}
+
+    def _append(self, n, *_):
+        return f"APPEND {{key}} {n},", {"adds": frozenset({f"{n}"}), "copies": True}
+
+    def _incr(self, n, *_):
+        return f"INCRBY {{key}} {4**n}", {"adds": frozenset({f"{n}"})}
+
+    def _hincrby(self, n, *_):
+        return f"HINCRBY {{key}} sum {4**n}", {"adds": frozenset({f"{n}"})}
+
+    def _hset(self, n, *_):
+        lines = f"MULTI; HSET {{key}} {n}a 1; HSET {{key}} {n}b 1; EXEC"
+        return lines, {"adds": frozenset({f"{n}a", f"{n}b"})}
+
+    def _hdel(self, n, *_):
+        old = self._rng.randrange(n + 1)
+        return f"HDEL {{key}} {old}a {old}b", {"removes": frozenset({f"{old}a", f"{old}b"})}
+
+    def _sadd(self, n, *_):
+        return f"SADD {{key}} {n}", {"adds": frozenset({f"{n}"})}
+
+    def _srem(self, n, *_):
+        old = self._rng.randrange(n + 1)
+        return f"SREM {{key}} {old}", {"removes": frozenset({f"{old}"})}
+
+    def _expire(self, _n, ttl_s, ttl_ms):
+        return f"PEXPIRE {{key}} {ttl_ms}" + self._rng.choice(["", "", " NX"]), {"ttl_s": ttl_s}
+
+    def _getex(self, _n, ttl_s, ttl_ms):
+        return f"GETEX {{key}} PX {ttl_ms}", {"ttl_s": ttl_s}
+
+    def _persist(self, *_):
+        return "PERSIST {key}", {"ttl_s": math.inf}
+
+    def _del(self, *_):
+        return "DEL {key}", {"removes": EVERYTHING}
+
+    def _getdel(self, *_):
+        return "GETDEL {key}", {"removes": EVERYTHING}
+
+
+class RedisClients:
+    """All of them, with what they were told."""
+
+    def __init__(self, world, commands):
+        self.counts = Counter()
+        self._world, self._commands = world, commands
+        self._rng = world.rng("redis")
+        self._keys, self._current, self._sliding = [], {}, {}
+        self._violations, self._renamed = [], []
+
+    @property
+    def keys(self):
+        """All that they may have written."""
+        names = [name for key in self._keys for name in (key.name, f"{key.name}:other")]
+        names += ["multi", *self._renamed, *(f"{name}:new" for name in self._renamed)]
+        drawn = [Key(*DATABASES[0], name.encode()) for name in names]
+        return drawn + list(self._sliding) if self._commands.styles else []
+
+    async def run(self, until_s):
+        """Let them work."""
+        styles = self._commands.styles
+        drawn = [style for style in styles if style in STYLES]
+        async with asyncio.TaskGroup() as group:
+
+            async def burst():
+                key = self._key(self._rng.choice(drawn))
+                for _ in range(self._rng.choice([1, 1, 2, 3, 4])):
+                    group.create_task(self._ask(key))
+                if self._rng.random() < self._commands.paused:
+                    group.create_task(self._pause(Key(*DATABASES[0], key.name.encode())))
+
+            steps = [burst] * CLIENTS * bool(drawn)
+            steps += [getattr(self, f"_{style}_once") for style in styles if style in ALONE]
+            for step in steps:
+                group.create_task(self._repeat(step, until_s))
+
+    async def _repeat(self, step, until_s):
+        while self._world.loop.time() < until_s:
+            await asyncio.sleep(self._rng.expovariate(1.0) * self._commands.pause_s * CLIENTS)
+            await step()
+
+    def _key(self, style):
+        key = self._current.get(style)
+        if key is None or len(key.reference.changes) >= CHANGES_MAX or self._rng.random() < 0.1:
+            key = _Key(f"{style}{len(self._keys)}", style, self._commands, self._rng)
+            self._current[style] = key
+            self._keys.append(key)
+        return key
+
+    async def _pause(self, key):
+        world, rng = self._world, self._rng
+        await asyncio.sleep(rng.choice([0.0, 10 ** rng.uniform(-4, -1.3)]))
+        if owners := self._primaries(key):
+            machine = world.machines[rng.choice([owners[0], owners[0], *owners])]
+            if (process := machine.process) is not None and not machine.frozen:
+                self.counts["pauses in commands"] += 1
+                world.freeze(machine.name)
+                await asyncio.sleep(rng.uniform(0.3, 3.0))
+                if machine.process is process:
+                    world.thaw(machine.name)
+
+    def _primaries(self, key):
+        serving = [node for node in self._world.running() if node.serving]
+        return primaries(serving[0], key) if serving else []
+
+    async def _send(self, *lines, node=None):
+        """The replies of any node; an unknown outcome for each line if it does not answer."""
+        world, node = self._world, node or self._rng.choice(self._world.names)
+        replies = [Error("TRYAGAIN not serving")] * len(lines)
+        if world.machines[node].serving:
+            try:
+                replies = await asyncio.wait_for(redis(world, node, *lines), WAIT_S)
+            except (ProcessDied, TimeoutError):
+                replies = [Error("ERR outcome unknown")] * len(lines)
+        world.trace.note(f"{'; '.join(lines)} at {node}: {replies}")
+        return replies
+
+    async def _ask(self, key):
+        """A read, a change, or both as a pipeline."""
+        choice, began_s = self._rng.random(), self._world.true_s()
+        if choice < 0.35 or len(key.reference.changes) >= CHANGES_MAX:
+            await self._read(key)
+            return
+        lines, change = key.draw()
+        change.began_s = began_s
+        replies = await self._send(*lines, *[key.read] * (choice > 0.8))
+        ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
+        self._note(change, reply, ended_s)
+        if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
+            key.reference.reads.append(
+                Read(change.text, began_s, ended_s, key.items(reply), change)
+            )
+            key.reference.taken += key.items(reply) if change.text.startswith("GETDEL") else ()
+        if len(replies) > len(lines) and not isinstance(replies[-1], Error):
+            shown = key.items(replies[-1])
+            key.reference.reads.append(Read(key.read, began_s, ended_s, shown, after=change))
+
+    def _note(self, change, reply, ended_s):
+        is_conditional = change.is_claim or not (change.adds or change.removes)
+        is_conditional |= change.text.endswith("XX") or change.text.startswith("GETDEL")
+        if isinstance(reply, Error):
+            is_unknown = reply.startswith("ERR outcome unknown")
+            change.outcome = Outcome.UNKNOWN if is_unknown else Outcome.FAILED
+        elif is_conditional and not reply:
+            change.outcome = Outcome.FAILED  # it has found nothing to do
+        else:
+            change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, ended_s
+            self.counts["leases won"] += change.is_claim
+        self.counts[f"commands {change.outcome.value}"] += 1
+
+    async def _read(self, key, node=None):
+        began_s = self._world.true_s()
+        [reply] = await self._send(key.read, node=node)
+        if not isinstance(reply, Error):
+            self.counts["commands that read"] += 1
+            key.reference.reads.append(
+                Read(key.read, began_s, self._world.true_s(), key.items(reply))
+            )
+
+    # -- styles with rules of their own ------------------------------------------------------------
+
+    async def _multi_once(self):
+        """Time stands still within an EXEC, and a TTL runs from when it takes effect."""
+        ttl_ms = self._rng.choice([1, 500])
+        lines = "MULTI", f"SET multi v PX {ttl_ms}", "GET multi", "PTTL multi", "EXEC"
+        *_, reply = await self._send(*lines)
+        if not isinstance(reply, Error) and reply != ["OK", "v", ttl_ms]:
+            self._broken("multi", "multi", f"a TTL of {ttl_ms} ms gave {reply}")
+
+    async def _rename_once(self):
+        """The new key is written before the old one is deleted."""
+        self._renamed.append(old := f"old{len(self._renamed)}")
+        if await self._send(f"SET {old} v") == ["OK"]:
+            [renamed] = await self._send(f"RENAME {old} {old}:new")
+            found = [*await self._send(f"GET {old}"), *await self._send(f"GET {old}:new")]
+            if found == [None, None] or (renamed == "OK" and (found[0] == "v" or not found[1])):
+                self._broken("rename", old, f"after {renamed} the keys hold {found}")
+
+    async def _scan_once(self):
+        """A scan is a read of each key, whichever nodes go on with its cursor."""
+        began_s, keys, cursor, listed = self._world.true_s(), list(self._keys), None, []
+        while cursor != "0":
+            [reply] = await self._send(f"SCAN {cursor or 0} COUNT 20")
+            if isinstance(reply, Error):
+                return
+            cursor, listed = reply[0], listed + reply[1]
+        self.counts["scans"] += 1
+        if len(set(listed)) < len(listed):
+            self._broken("scan", "*", f"{sorted(listed)}")
+        for key in keys:
+            shown = None if key.name in listed else frozenset()
+            key.reference.reads.append(Read("SCAN", began_s, self._world.true_s(), shown))
+
+    async def _sliding_once(self):
+        """A counter with loose quorums and a sliding TTL. Most updates go through one primary."""
+        world, rng, commands = self._world, self._rng, self._commands
+        key = Key(b"sliding", b"b", b"k%d" % len(self._sliding))
+        changes = self._sliding[key] = []
+        ttl_s, home = 1.5 + commands.error_s, None
+        for n in range(CHANGES_MAX):
+            owners = [one for one in self._primaries(key) if world.machines[one].serving]
+            if not owners:
+                return
+            home = home if home in owners else rng.choice(owners)
+            at = home if rng.random() < 0.8 else rng.choice(owners)
+            is_last = n == CHANGES_MAX - 1
+            change = Change(f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_s())
+            change.ttl_s = math.inf if is_last else ttl_s
+            changes.append(change)
+            # A node that has heard no other clock goes by its own.
+            w = 1 + commands.has_wrong_clock
+            asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
+            update = Update((Increment(Kind.COUNTER, 4**n),))
+            try:
+                await asyncio.wait_for(world.ask(at, partial(_change, key, update, asked)), 0.6)
+                change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_s()
+            except DynamoError as error:
+                change.outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
+                home = None
+            except (ProcessDied, TimeoutError):
+                return  # it may still give the key a TTL, after the last update has taken that away
+            world.trace.note(str(change))
+            await asyncio.sleep(rng.uniform(0.1, 0.6) if change.is_acknowledged else 0.05)
+
+    # -- in the end --------------------------------------------------------------------------------
+
+    async def broken_rules(self):
+        """Read each key through two nodes, when all is well again, and judge all."""
+        began_s = self._world.true_s()
+        for key in self._keys:
+            for node in self._rng.sample(self._world.names, min(2, len(self._world.names))):
+                await self._read(key, node)
+            last = key.reference.reads[-2:]
+            if (
+                key.is_settled(began_s)
+                and len({read.shown for read in last if read.began_s >= began_s}) > 1
+            ):
+                self._broken("answers", key.name, ", and ".join(map(str, last)))
+            for rule, text in dict(key.reference.broken()).items():
+                self._broken(rule, key.name, text)
+        for key, changes in self._sliding.items():
+            await self._judge_sliding(key, changes)
+        return self._violations
+
+    async def _judge_sliding(self, key, changes):
+        world, everywhere = self._world, RequestOptions(r=3, pr=3)
+        try:
+            found = await world.ask(
+                world.names[0], lambda api: api.datatypes.read(key, everywhere, WAIT_S)
+            )
+        except DynamoError:
+            return  # members have left
+        shown = _digits(found.content.value if found.content else 0)
+        possible = {
+            item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds
+        }
+        kept = kept_alive(changes, self._commands.error_s)
+        self.counts["sliding increments"] += len(kept)
+        for rule, items in ("slid away", kept - shown), ("definite", shown - possible):
+            if items:
+                self._broken(rule, key.key.decode(), f"{sorted(items)} of {sorted(shown)}")
+
+    def _broken(self, rule, key, text):
+        self._violations.append(Violation(rule=rule, key=key, text=text))

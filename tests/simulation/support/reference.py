@@ -1,0 +1,228 @@
+"""What a client may see of one key, from what all clients were told and from the true time.
+
+Each change adds or removes *items*, which no two changes share: a member, a field, a text, or an
+increment by a power of 4. So a read tells exactly which changes it shows. A change takes effect at
+some instant between its request and its answer; one with an unknown outcome at any later instant,
+or never. The rules accuse only by what is certain:
+
+    definite      nothing is shown that was refused, or that nobody has asked for yet
+    lost          an acknowledged item is shown, unless it may have been removed or have expired
+    resurrected   an item is not shown after a removal that began when it was acknowledged
+    immortal      an item is not shown after an expiry that nothing can have changed
+    torn          the items of one change are shown together
+    holders       the leases that were won fit one after the other into the time that there was
+    taken         at most one client takes an item
+"""
+
+import itertools
+import math
+from dataclasses import dataclass
+
+from tests.simulation.support.checks import Outcome
+
+EVERYTHING = frozenset({"*"})
+
+
+@dataclass(slots=True, eq=False)
+class Change:
+    """One command that may write.
+
+    Attributes:
+        ended_s: infinite unless it was acknowledged.
+        removes: items, or `EVERYTHING`.
+        ttl_s: the TTL that it names, infinite for "never"; None if it names none.
+        is_claim: it adds only where nothing is.
+        copies: it reads the text and assigns it anew, with more.
+    """
+
+    text: str
+    adds: frozenset = frozenset()
+    removes: frozenset = frozenset()
+    ttl_s: float | None = None
+    is_claim: bool = False
+    copies: bool = False
+    began_s: float = 0.0
+    ended_s: float = math.inf
+    outcome: Outcome = Outcome.UNKNOWN
+
+    @property
+    def is_acknowledged(self):
+        return self.outcome is Outcome.ACKNOWLEDGED
+
+    def overlaps(self, other):
+        return other is not self and self.began_s <= other.ended_s and other.began_s <= self.ended_s
+
+    def takes(self, other):
+        """Whether it removes the items of another change, if it comes after that."""
+        return other is not self and (self.removes is EVERYTHING or bool(self.removes & other.adds))
+
+    def __str__(self):
+        return f"{self.text} ({self.began_s:.3f} to {self.ended_s:.3f} s, {self.outcome.value})"
+
+
+@dataclass(slots=True)
+class Read:
+    """One answer that shows a key.
+
+    Attributes:
+        shown: None if it only tells that the key exists.
+        by: the change that answered so, and whose own effect it does not show.
+        after: the change that came before it in a pipeline.
+    """
+
+    text: str
+    began_s: float
+    ended_s: float
+    shown: frozenset | None
+    by: Change | None = None
+    after: Change | None = None
+
+    def __str__(self):
+        shown = "that it exists" if self.shown is None else sorted(self.shown)
+        return f"{self.text} ({self.began_s:.3f} to {self.ended_s:.3f} s) shows {shown}"
+
+
+class Reference:
+    """The history of a key with strict quorums. `error_s` bounds that of the cluster's time."""
+
+    def __init__(self, error_s):
+        self.changes, self.reads, self.taken = [], [], []
+        self._error_s = error_s
+
+    def broken(self):
+        """Each rule that is broken, with the evidence."""
+        for read in self.reads:
+            yield from self._judge(read)
+        yield from self._leases()
+        if len(set(self.taken)) < len(self.taken):
+            yield "taken", f"{self.taken}"
+
+    def _judge(self, read):
+        possible = [
+            change
+            for change in self.changes
+            if change.outcome is not Outcome.FAILED
+            and change.began_s <= read.ended_s
+            and change is not read.by
+        ]
+        additions = [change for change in possible if change.adds]
+        gone = {change: self._why_gone(change, read, possible) for change in additions}
+        if read.shown is None:
+            if all(gone.values()):
+                yield "resurrected", f"{read}"
+            return
+        if unknown := read.shown.difference(*(change.adds for change in additions)):
+            yield "definite", f"{read}, with {sorted(unknown)}"
+        for change in additions:
+            if not read.shown & change.adds:
+                if self._must_show(change, read, possible):
+                    yield "lost", f"{read}, without {change}"
+            elif not change.adds <= read.shown:
+                yield "torn", f"{read}, with a part of {change}"
+            elif gone[change]:
+                rule, cause = gone[change]
+                yield rule, f"{read}, with {change} after {cause}"
+
+    def _earliest_s(self, naming):
+        return naming.began_s + naming.ttl_s - self._error_s
+
+    def _latest_s(self, naming):
+        return naming.ended_s + naming.ttl_s + self._error_s
+
+    def _namings(self, change, possible):
+        """The changes whose TTL may count for an item. A claim that lost has no say."""
+        has_won = change.is_claim and change.is_acknowledged
+        return [
+            one
+            for one in possible
+            if one.ttl_s is not None and (one is change or not (has_won and one.is_claim))
+        ]
+
+    def _must_show(self, change, read, possible):
+        if not change.is_acknowledged or (
+            change.ended_s > read.began_s and change is not read.after
+        ):
+            return False
+        for other in possible:
+            if other.takes(change) and other.ended_s >= change.began_s:
+                return False
+            if (other.copies or change.copies) and other.adds and other.overlaps(change):
+                return False
+            if other.copies and not other.is_acknowledged:
+                return False
+        return not any(
+            self._earliest_s(naming) <= read.ended_s
+            and self._latest_s(naming) >= change.began_s
+            and not self._is_replaced(naming, possible)
+            for naming in self._namings(change, possible)
+        )
+
+    def _is_replaced(self, naming, possible):
+        """Whether an expiry was surely replaced in time.
+
+        What is added beside a delete keeps the expiry that it has seen.
+        """
+        for later in possible:
+            is_in_time = naming.ended_s < later.began_s and later.ended_s < self._earliest_s(naming)
+            if is_in_time and (later.ttl_s is not None or later.removes is EVERYTHING):
+                is_for_good = later.ttl_s == math.inf and not any(
+                    one.removes and one.ttl_s is None and one.ended_s > later.began_s
+                    for one in possible
+                )
+                if is_for_good or not any(one.adds and one.overlaps(later) for one in possible):
+                    return True
+        return False
+
+    def _why_gone(self, change, read, possible):
+        """The rule and the change by which an item must not be shown; None if it may."""
+        if not change.is_acknowledged:
+            return None
+        copying = [one for one in possible if one.copies]
+        for other in possible:
+            is_between = change.ended_s < other.began_s and other.ended_s < read.began_s
+            if is_between and other.takes(change) and not any(map(other.overlaps, copying)):
+                return "resurrected", other
+        namings = self._namings(change, possible)
+        for naming in namings if not copying else ():
+            until_s = self._latest_s(naming)
+            if change.ended_s >= self._earliest_s(naming) or until_s >= read.began_s:
+                continue
+            rivals = [one for one in namings if one.began_s <= until_s]
+            rivals += [one for one in possible if one.removes and one.began_s <= change.ended_s]
+            if all(one is naming or one.ended_s < naming.began_s for one in rivals):
+                return "immortal", naming
+        return None
+
+    def _leases(self):
+        won = [one for one in self.changes if one.is_claim and one.is_acknowledged]
+        won.sort(key=lambda one: one.ended_s)
+        removals = [
+            one for one in self.changes if one.removes and one.outcome is not Outcome.FAILED
+        ]
+        for first, last in itertools.combinations(range(len(won)), 2):
+            some = won[first : last + 1]
+            began_s, ended_s = min(one.began_s for one in some), some[-1].ended_s
+            if any(one.began_s <= ended_s and one.ended_s >= began_s for one in removals):
+                continue
+            ttls_s = sorted(math.inf if one.ttl_s is None else one.ttl_s for one in some)
+            if sum(ttl_s - self._error_s for ttl_s in ttls_s[:-1]) > ended_s - began_s:
+                yield "holders", ", ".join(map(str, some))
+                return
+
+
+def kept_alive(changes, error_s):
+    """Of updates that follow each other and all name a TTL, the items that must not expire.
+
+    Any quorum will do if it has a primary. Each acknowledged update must be followed by another
+    before its TTL is over, and the last must take the expiry away.
+    """
+    acknowledged = [change for change in changes if change.is_acknowledged]
+    items, next_s = set(), -math.inf
+    for change in reversed(acknowledged):
+        if change.began_s + change.ttl_s - error_s <= next_s:
+            break
+        if next_s == -math.inf and change.ttl_s < math.inf:
+            break
+        items |= change.adds
+        next_s = change.ended_s
+    return items

@@ -1,0 +1,387 @@
+"""Where time meets data types and claims: stories through the Redis door, on whole nodes."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.config import ClusterConfig
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Increment, Update
+from dynamo.core.ids import Key
+from dynamo.core.values import Value
+from dynamo.errors import NotReady
+from tests.simulation.support.copies import held, holders, primaries
+from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+THREE = Options(nodes=3, partitions=8, weather=Weather(spike_share=0))
+HASTY = replace(
+    THREE,
+    cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types={"sliding": {"ttl_s": 3}}),
+    settings=replace(THREE.settings, replica_timeout_s=1.0),
+)
+KEY = Key(*DATABASES[0], b"k")
+SLIDING = Key(b"sliding", b"b", b"k")
+HOUR_MS = 3_600_000
+
+at_both_levels = pytest.mark.parametrize("level", [2, 3])
+
+
+def story(options=THREE, level=3, **more):
+    """Runs a story in a started world. It gets the primaries of `KEY` too."""
+
+    def run(told):
+        async def scenario(world):
+            for machine in world.machines.values():
+                machine.level_max = level
+            await world.start_all()
+            await told(world, *primaries(world.node("n1"), KEY))
+
+        in_world(1, options, scenario, **more)
+
+    return run
+
+
+async def say(world, node, command):
+    [reply] = await redis(world, node, command)
+    return reply
+
+
+def cut_off(world, side):
+    for one in side:
+        for other in sorted(set(world.names) - set(side)):
+            world.network.cut(one, other, Cut.REFUSE)
+            world.network.cut(other, one, Cut.REFUSE)
+
+
+async def paused_in_its_read(world, first, second, command):
+    """Begin a command at `first`, and pause that node until `second` takes it for down."""
+    task = asyncio.create_task(say(world, first, command))
+    await asyncio.sleep(0.0001)
+    world.freeze(first)
+    await until(lambda: first not in world.node(second).view.reachable, within_s=10)
+    return task
+
+
+def size_bytes(world, key=KEY):
+    return max(len(copy or b"") for copy, _ in held(world, key).values())
+
+
+# -- time may hide; only a client may remove -----------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("operation", "count"),
+    [(lambda _: Increment(Kind.COUNTER, 1), int), (lambda n: Add(Kind.SET, (b"%d" % n,)), len)],
+    ids=["counter", "set"],
+)
+def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count):
+    @story(replace(HASTY, nodes=5))
+    async def _(world, *_):
+        first, second, third = primaries(world.node("n1"), SLIDING)
+
+        def update(node, number):
+            asked = Update((operation(number),))
+            return world.ask(node, lambda api: api.datatypes.change(SLIDING, asked, NO_OPTIONS, 5))
+
+        await update(first, 0)
+        await asyncio.sleep(0.1)
+        cut_off(world, [third, min(set(world.names) - {first, second, third})])
+        for number in range(1, 4):
+            await asyncio.sleep(1.5)
+            await update(first, number)
+        await update(third, 4)
+        world.network.heal_all()
+        await until(lambda: not world.unwell(), within_s=2.5)
+        everywhere = RequestOptions(r=3)
+        found = await world.ask(first, lambda api: api.datatypes.read(SLIDING, everywhere, 5))
+        assert count(found.content.value) == 5
+
+
+@at_both_levels
+def test_an_increment_that_was_paused_undoes_no_persist(level):
+    @story(level=level)
+    async def _(world, first, second, third):
+        await say(world, first, "SET k 1000 PX 3000")
+        until_s = world.loop.time() + 3.1
+        paused = await paused_in_its_read(world, first, second, "INCR k")
+        assert await say(world, second, "PERSIST k") == 1
+        await asyncio.sleep(until_s - world.loop.time())
+        world.thaw(first)
+        await paused
+        assert await say(world, third, "GET k") in ("1000", "1001")
+
+
+@at_both_levels
+def test_one_fast_clock_wipes_no_hash(level):
+    @story(level=level)
+    async def _(world, first, second, third):
+        await redis(world, second, "HSET k user alice", "EXPIRE k 1800")
+        world.crash(third)
+        world.crash(first)
+        world.set_clock(first, HOUR_MS)
+        await world.start(first)
+        await asyncio.sleep(3)
+        assert await say(world, second, "HSET k seen 1") == 1
+        assert (await say(world, first, "HGETALL k")).startswith("TRYAGAIN")
+        assert await say(world, first, "SET without-ttl v") == "OK"
+        assert await say(world, second, "HGETALL k") == ["seen", "1", "user", "alice"]
+
+
+def test_a_fast_clock_that_nobody_contradicts_only_hides():
+    @story(HASTY)
+    async def _(world, *_):
+        def add(member, **options):
+            update, asked = Update((Add(Kind.SET, (member,)),)), RequestOptions(**options)
+            return world.ask("n1", lambda api: api.datatypes.change(SLIDING, update, asked, 5))
+
+        await add(b"old", ttl_s=1800, w=3)
+        for name in world.names:
+            world.crash(name)
+        world.set_clock("n1", HOUR_MS)
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].serving, within_s=30)
+        await add(b"new", ttl_s=1800, w=1, dw=1)
+        await world.calm()
+        everywhere = RequestOptions(r=3)
+        found = await world.ask("n2", lambda api: api.datatypes.read(SLIDING, everywhere, 5))
+        assert found.content.value == [b"new", b"old"]
+
+
+def test_an_extension_that_arrives_late_is_not_acknowledged():
+    @story()
+    async def _(world, first, second, _third):
+        await say(world, first, "SET k v PX 200")
+        extending = asyncio.create_task(say(world, first, "PERSIST k"))
+        await asyncio.sleep(0.0001)
+        world.freeze(first)
+        await asyncio.sleep(1.0)
+        world.thaw(first)
+        assert (await extending).startswith("ERR outcome unknown")
+
+
+# -- expiry belongs to the key -------------------------------------------------------------------
+
+
+@at_both_levels
+def test_an_increment_beside_a_set_leaves_it_its_ttl_and_the_key_is_collected(level):
+    @story(HASTY, level)
+    async def _(world, first, second, third):
+        await asyncio.gather(say(world, second, "SET k 10 EX 2"), say(world, first, "INCR k"))
+        assert await say(world, third, "TTL k") == 2
+        await until(lambda: not holders(world, KEY), within_s=40, every_s=0.5)
+
+
+def test_an_expired_hash_does_not_return_with_a_node_that_was_away():
+    @story(excused=["a write could not be stored"])
+    async def _(world, first, *others):
+        await say(world, first, "HSET k user alice role admin")
+        await asyncio.sleep(0.1)
+        for name in others:
+            world.machines[name].disk.full = True
+        assert (await say(world, first, "HSET k seen 1")).startswith("ERR outcome unknown")
+        await asyncio.sleep(0.1)
+        world.crash(first)
+        for name in others:
+            world.machines[name].disk.full = False
+        assert await redis(world, others[0], "HLEN k", "EXPIRE k 1") == [2, 1]
+        await asyncio.sleep(1.1)
+        await world.calm()
+        assert [await say(world, node, "EXISTS k") for node in world.names] == [0] * 3
+
+
+# -- claims --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("claim", "read"), [("SET k {} NX PX 30000", "GET k"), ("HSETNX k f {}", "HGET k f")]
+)
+def test_a_claim_that_lost_replaces_neither_the_winner_nor_its_expiry(claim, read):
+    @story()
+    async def _(world, first, second, third):
+        answers = []
+        while "ERR" not in answers:  # it depends on the heartbeats whether the loser stores
+            assert len(answers) < 10
+            await asyncio.sleep(1 + 0.08 * len(answers))
+            await say(world, first, "DEL k")
+            loser = await paused_in_its_read(world, first, second, claim.format("A"))
+            assert await say(world, second, claim.format("B")) in ("OK", 1)
+            expiry = await say(world, second, "PEXPIRETIME k")
+            world.thaw(first)
+            answers.append(str(await loser).split()[0])
+            await world.all_well()
+            for node in (first, second, third):
+                assert await redis(world, node, read, "PEXPIRETIME k") == ["B", expiry]
+        assert not {"OK", "1"} & set(answers)
+
+
+@at_both_levels
+def test_of_claims_that_wait_for_longer_than_their_ttl_one_wins(level):
+    @story(level=level)
+    async def _(world, first, *others):
+        world.freeze(first)
+        replies = asyncio.gather(*(say(world, node, "SET k v NX EX 1") for node in others * 5))
+        await asyncio.sleep(1.1)
+        world.thaw(first)
+        assert (await replies).count("OK") == 1
+        assert await say(world, first, "PTTL k") > 900
+
+
+def test_a_claim_that_would_store_nothing_does_not_succeed():
+    @story()
+    async def _(world, first, *_):
+        assert await say(world, first, "SET k v NX PXAT 1") is None
+
+
+def test_time_stands_still_within_an_exec():
+    @story()
+    async def _(world, _first, second, _third):
+        replies = await redis(world, second, "MULTI", "SET k v PX 1", "GET k", "PTTL k", "EXEC")
+        assert replies[-1] == ["OK", "v", 1]
+
+
+# -- the cluster's time --------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+def test_gateways_have_no_vote_on_the_time_and_a_machine_has_one():
+    @story()
+    async def _(world, *_):
+        gateways = [world.add_machine(weight=0) for _ in range(2)]
+        sharing = [world.add_machine(machine="large") for _ in range(3)]
+        await world.start_all()
+        assert await say(world, "n1", "SET k alice EX 1800") == "OK"
+        for name in gateways + sharing:
+            world.set_clock(name, HOUR_MS)
+        await asyncio.sleep(7)
+        assert {await say(world, name, "GET k") for name in world.names} == {"alice"}
+
+
+@pytest.mark.parametrize("is_alone", [False, True], ids=["all machines", "one machine"])
+def test_after_a_suspend_no_ttl_is_set_or_judged_by_the_old_time(is_alone):
+    @story()
+    async def _(world, *_):
+        await say(world, "n1", "SET old v EX 1800")
+        world.suspend_all(8 * 3600)
+        for name in world.names[1:] if is_alone else ():  # their monotonic clocks went on
+            world.machines[name].slept_s -= 8 * 3600
+        answers = []
+        for number in range(10):
+            answers.append(await redis(world, "n1", "GET old", f"SET new{number} v EX 1800"))
+            await asyncio.sleep(0.002)
+        await asyncio.sleep(1.1)
+        assert answers[-1] == [None, "OK"]
+        for number, (old, new) in enumerate(answers):
+            assert old != "v"
+            assert await say(world, "n2", f"TTL new{number}") == (1799 if new == "OK" else -2)
+
+
+def test_clocks_are_compared_before_the_switch_that_brings_expiry():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 1
+        await world.start_all()
+        world.set_clock("n1", -HOUR_MS)
+        for name in world.names:
+            await world.stop(name)
+            world.machines[name].level_max = 3
+            await world.start_all()
+        await world.call("n2", lambda node: node.upgrade.run())
+        assert await say(world, "n1", "SET k v EX 1800") == "OK"
+        assert await say(world, "n2", "TTL k") == 1800
+
+    in_world(1, THREE, scenario)
+
+
+def test_two_machines_whose_clocks_disagree_refuse_only_what_has_a_ttl():
+    @story(replace(THREE, nodes=2))
+    async def _(world, *_):
+        def put(**options):
+            value, asked = Value(body=b"v"), RequestOptions(**options)
+            return world.ask("n1", lambda api: api.objects.put(KEY, value, None, asked, 5))
+
+        world.set_clock("n2", 60_000)
+        await asyncio.sleep(7)
+        await put()
+        with pytest.raises(NotReady, match="60 s ahead"):
+            await put(ttl_s=10)
+
+
+# -- metadata grows with losses, never with requests ---------------------------------------------
+
+
+def test_a_rate_limit_beside_a_full_disk_does_not_grow():
+    @story(excused=["a write could not be stored"])
+    async def _(world, first, second, _third):
+        world.machines[first].disk.full = True
+        for _ in range(40):
+            await say(world, second, "INCR k")
+            await say(world, second, "EXPIRE k 3600 NX")
+        assert (await say(world, second, "GET k"), size_bytes(world) < 400) == ("40", True)
+
+
+@pytest.mark.parametrize(("ttl_ms", "bytes_max"), [(10, 700), (1000, 250)])
+def test_a_key_that_is_made_anew_again_and_again_does_not_grow(ttl_ms, bytes_max):
+    @story()
+    async def _(world, first, *_):
+        for _ in range(12):
+            assert await redis(world, first, "INCR k", f"PEXPIRE k {ttl_ms} NX") == [1, 1]
+            await asyncio.sleep(ttl_ms / 1000 + 0.01)
+        assert size_bytes(world) < bytes_max
+
+
+def test_with_loose_quorums_an_expired_value_goes_when_all_primaries_answer():
+    @story(HASTY)
+    async def _(world, *_):
+        def add(member):
+            update = Update((Add(Kind.SET, (member,)),))
+            return world.ask("n1", lambda api: api.datatypes.change(SLIDING, update, NO_OPTIONS, 5))
+
+        await add(bytes(1000))
+        world.crash("n3")
+        await asyncio.sleep(5)
+        await add(b"new")
+        assert size_bytes(world, SLIDING) > 1000
+        await world.start_all()
+        await add(b"newer")
+        await asyncio.sleep(0.1)
+        assert size_bytes(world, SLIDING) < 300
+
+
+def test_a_counter_grows_by_46_bytes_for_each_start():
+    @story()
+    async def _(world, first, *_):
+        sizes = []
+        for _ in range(3):
+            await say(world, first, "INCR k")
+            await asyncio.sleep(0.1)
+            sizes.append(size_bytes(world))
+            await world.stop(first)
+            await world.start_all()
+        assert sizes[2] - sizes[0] == 2 * 46
+
+
+# -- who coordinates -----------------------------------------------------------------------------
+
+
+def test_concurrent_getsets_return_different_old_values():
+    @story()
+    async def _(world, *nodes):
+        commands = (say(world, node, f"GETSET k {n}") for n, node in enumerate(nodes * 3))
+        assert len(set(await asyncio.gather(*commands))) == 9
+
+
+@pytest.mark.parametrize(("r", "forwarded"), [(1, 1), (2, 0)])
+def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded):
+    @story()
+    async def _(world, _first, second, _third):
+        await world.ask(second, lambda api: api.buckets.change(DATABASES[0], {"r": r}))
+        assert await say(world, second, "SET k v") == "OK"
+        assert world.counted()["coord_redirs"] == forwarded
