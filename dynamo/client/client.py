@@ -265,7 +265,7 @@ class Client:
         return await self._report("/admin/divergence", ("keys_max", str(keys_max)))
 
     async def tombstones(self) -> JsonObject:
-        """The number of deleted keys that a node holds, and why it cannot forget them yet."""
+        """The number of deleted keys that a node holds, and why it cannot collect them yet."""
         return await self._report("/admin/tombstones")
 
     async def bucket_types(self) -> JsonObject:

@@ -141,7 +141,7 @@ class Siblings(Struct, frozen=True, gc=False):  # made five times as fast as a f
         has also seen every earlier dot, or what replaced it.
 
         The new dot follows the actor's last dot if that one is live here. Otherwise it is also
-        above `floor`: a state can be forgotten (a collected tombstone) while clients still hold its
+        above `floor`: a state can be gone (a collected tombstone) while clients still hold its
         dots in contexts, and they would take a dot minted twice for one already seen. A gap between
         dots only means that the skipped numbers are gone.
 

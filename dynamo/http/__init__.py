@@ -2,8 +2,8 @@
 
     server/           reads requests and sends answers
     dispatcher.py     admits requests, turns errors into answers, bounds the memory of answers
-    router.py         finds the handler for a path (`routes.py`) and a method
+    router.py         finds the handler for a path (`routes/`) and a method
     resources/        the handlers
 
-To add a path, extend `routes.py`, the table in `router.py`, and `openapi/operations/`.
+To add a path, add a `Route` to `routes/`. The router and `/openapi.json` follow from it.
 """

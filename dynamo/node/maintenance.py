@@ -1,4 +1,4 @@
-"""Creates the background jobs of a node: handoff, anti-entropy, scrubbing, forgetting deleted keys.
+"""Creates the background jobs of a node: handoff, anti-entropy, scrubbing, collecting deleted keys.
 
 No client waits for them, so one pacer limits them all (`pacing.py`). They do not call each
 other, but work on the same stores, so some can be switched off while the others continue.
@@ -45,8 +45,8 @@ class Maintenance:
         anti_entropy: compares this node with others.
         orphans: drops keys of which this node is no replica.
         scrubbing: checks the disk.
-        tombstones: forgets deleted keys.
-        expired: forgets expired keys.
+        tombstones: collects deleted keys.
+        expired: collects expired keys.
         divergence: reports whether all replicas are equal.
     """
 

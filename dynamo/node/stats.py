@@ -66,8 +66,8 @@ class Counters:
     orphans_handed_over: Annotated[
         int, "keys moved to their primaries, as this node is no replica"
     ] = 0
-    tombstones_collected: Annotated[int, "deleted keys forgotten"] = 0
-    expired_keys_collected: Annotated[int, "expired keys forgotten"] = 0
+    tombstones_collected: Annotated[int, "deleted keys collected"] = 0
+    expired_keys_collected: Annotated[int, "expired keys collected"] = 0
 
     def figures(self) -> list[Figure]:
         """The figures of all counters."""

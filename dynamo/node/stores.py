@@ -111,7 +111,7 @@ class Stores(Part):
             Gauge("hints_bytes", "size of the hints kept now", lambda: hints.bytes_held),
             Gauge("hints_bytes_max", "maximum size of all hints", lambda: room.bytes_max),
             Count("hints_refused", "hints refused because there was no room", lambda: room.refused),
-            Gauge("tombstones_held", "deleted keys not forgotten yet", lambda: self.deleted.held),
+            Gauge("tombstones_held", "deleted keys not collected yet", lambda: self.deleted.held),
             Gauge(
                 "refill_nodes_left",
                 "nodes left to compare with after the disk was lost",

@@ -250,7 +250,7 @@ class Caller(Connection):
                 on_reply, until_s, expected = call
                 if now_s >= until_s:
                     # This process was paused. The reply may contain a value that has been deleted
-                    # and forgotten since.
+                    # and collected since.
                     self._deliver(on_reply, self._too_late())
                 elif reply is not None and type(reply) in expected:
                     self._deliver(on_reply, reply)

@@ -1,8 +1,8 @@
 """Remembers for some seconds which tombstones this node has collected.
 
-The replicas of a key forget its tombstone one after the other. Meanwhile they differ, and read
+The replicas of a key collect its tombstone one after the other. Meanwhile they differ, and read
 repair or anti-entropy sends it to those that were first. If they stored it, all waits would start
-again, and a deleted key that is read all the time would never be forgotten.
+again, and a deleted key that is read all the time would never be collected.
 
 No value depends on this: a tombstone is collected only after it has nothing left to supersede. If
 one is stored again, because this memory has expired, overflowed or ended with its process, it is

@@ -261,7 +261,7 @@ class ObjectStore(ObjectReader):
         return len(changes)
 
     def collect(self, key: bytes, tombstone: bytes, on_done: OnCommit) -> None:
-        """Like `forget`, for a dead state that all replicas are about to forget."""
+        """Like `forget`, for a dead state that all replicas are about to collect."""
         if self.forget(key, tombstone, on_done, is_dead=True):
             self._collected.add(key, tombstone, asyncio.get_running_loop().time())
 

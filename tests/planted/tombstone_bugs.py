@@ -114,5 +114,5 @@ def drops_whatever_is_there() -> Iterator[None]:
 
         return forget
 
-    with replaced(TombstoneAnswers, "_forget", wrong):
+    with replaced(TombstoneAnswers, "_collect_key", wrong):
         yield

@@ -1,7 +1,7 @@
 """Lets a large move go in waves, so that few partitions are joint at a time.
 
 A joint partition costs its requests a further replica and a second quorum, however slowly it is
-copied. Its deleted keys are not forgotten, and a new replica that is down causes hints. So only
+copied. Its deleted keys are not collected, and a new replica that is down causes hints. So only
 those are joint that are being copied or will be soon. The others are *queued*: their new replicas
 are decided, but the old ones serve alone.
 """

@@ -26,7 +26,7 @@ _NodesOf = Callable[[bytes], Iterable[NodeId]]
 
 
 @dataclass(slots=True)
-class Copies:
+class Gathered:
     """What the nodes hold of one key.
 
     Attributes:
@@ -74,14 +74,14 @@ class Gathering:
                 raise reply
         return [replies[at] for at in range(len(requests))]
 
-    async def read(self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int) -> list[Copies]:
+    async def read(self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int) -> list[Gathered]:
         """The copies of the first of these keys, as many as make a page.
 
         Raises:
             NotReady: a node has named a version, and then failed to send it.
             PlacementPassed: the replicas of a key have changed.
         """
-        page = {key: Copies(key, {}) for key in keys}
+        page = {key: Gathered(key, {}) for key in keys}
         answers = await self._batched(keys, nodes_of, epoch, version_only=True)
         held: set[bytes] = set()
         for node, clocks in answers.items():
@@ -106,7 +106,7 @@ class Gathering:
                 break
         return found
 
-    def _sources(self, copies: Copies) -> list[NodeId]:
+    def _sources(self, copies: Gathered) -> list[NodeId]:
         """One node for each version of a key; this one if it can be."""
         by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
         if own := copies.clocks.get(self._me):

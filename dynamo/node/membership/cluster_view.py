@@ -1,7 +1,7 @@
 """The cluster as this node sees it: facts, members, ring, and the nodes that can be reached.
 
 Facts arrive by gossip and become the same on all nodes; the ring follows from the placement among
-them, once that is on disk (`placement/epochs.py`). Which nodes can be reached is this node's own
+them, once that is on disk (`peers/epochs.py`). Which nodes can be reached is this node's own
 judgement, updated by `heartbeats.py`. All parts of the node find the replicas of a key here.
 """
 

@@ -2,7 +2,7 @@
 
 A node that is only down remains a member. The partitions of a removed node move to the others
 (`placement/steering.py`), which copy them from the remaining replicas and receive the hints for the
-removed node. It never returns: the data on its disk may have been deleted and forgotten since. So
+removed node. It never returns: the data on its disk may have been deleted and collected since. So
 its name stays removed, and its handshakes are refused (`gate.py`). To serve again, a machine needs
 a new name and an empty directory.
 

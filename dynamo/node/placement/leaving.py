@@ -127,7 +127,7 @@ class Leaving(Part):
         state, keepers = self._hints.get(target, key), self._keepers(target, key)
         missing = min(KEEPERS, len(self._view.placement.staying - {target})) or 1
         for node in keepers:
-            # Read again: if the hint is gone, its key may have been forgotten everywhere.
+            # Read again: if the hint is gone, its key may have been collected everywhere.
             if state is None or self._hints.get(target, key) != state:
                 return
             request = ReplicaPut(key, state, "" if node == target else target)

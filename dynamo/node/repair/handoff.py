@@ -7,7 +7,7 @@ in number. If the target is lost or overloaded, the rest waits for the next roun
 A hint is dropped only after its target has confirmed the write on disk, and only if the hint has
 not changed since it was sent. A refused hint is sent again, unless the target has its write
 already: the key may have been overwritten or deleted since. A hint is read immediately before it is
-sent. Deleted keys are forgotten once no node has a hint for them, so a hint that is not stored any
+sent. Deleted keys are collected once no node has a hint for them, so a hint that is not stored any
 more must not be sent.
 
 If the target was removed, or the key has moved away from it, a hint is sent to the current

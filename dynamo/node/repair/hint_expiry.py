@@ -234,7 +234,7 @@ class HintExpiry(Part):
         if not self._delivers:
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
-        # Read it again: if the hint is gone, its key may have been forgotten everywhere.
+        # Read it again: if the hint is gone, its key may have been collected everywhere.
         state = self._hints.get(row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False

@@ -6,7 +6,7 @@ key that differs, both clocks are read, and each side is sent what it lacks. Thi
 that hints and read repair have missed, and restores keys whose records are damaged or lost.
 
 A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
-which it arrives. Forgetting deleted keys relies on this: no old state may be kept in memory.
+which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Fetches the states of keys from a peer, many in one message, and merges them into own copies.
 
 A state is sent in the turn of the event loop in which it is read, and merged in the turn in which
-it arrives. Forgetting deleted keys relies on this: no old state may be kept in memory.
+it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
 
 Every page passes the pacers of both nodes. The peer does not hold its answer back, but says in it
 how long to wait before the next request.

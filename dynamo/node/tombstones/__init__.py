@@ -1,1 +1,1 @@
-"""Forgets deleted keys after nothing can bring their values back."""
+"""Collects deleted keys after nothing can bring their values back."""

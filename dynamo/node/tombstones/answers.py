@@ -28,7 +28,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
 
 KEYS_MAX = 200
-"""Maximum per request. Checking a key takes about 10 us on the event loop, forgetting it 20 us."""
+"""Maximum per request. Checking a key takes about 10 us on the event loop, collecting it 20 us."""
 
 PARTITIONS_MAX = 256
 """Maximum per request. Checking a partition takes about 3 us."""
@@ -185,9 +185,9 @@ class TombstoneAnswers(Part):
     # -- collecting ------------------------------------------------------------------------------
 
     def _collect(self, request: TombstoneCollect, respond: Respond) -> None:
-        """Forget keys whose state has the given digest, and answer when this is on disk.
+        """Collect keys whose state has the given digest, and answer when this is on disk.
 
-        Keys of which nothing is held count as forgotten: the answer to an earlier request was lost.
+        Keys of which nothing is held count as collected: the answer to an earlier request was lost.
 
         Raises:
             BadRequest: there are too many keys, or their number differs from that of the digests.
@@ -204,14 +204,14 @@ class TombstoneAnswers(Part):
                 respond(TombstonesKept(sorted(kept)))
 
         for key, digest in dict(_by_key(request.keys, request.digests)).items():
-            (waiting if self._forget(key, digest, ended) else kept).add(key)
+            (waiting if self._collect_key(key, digest, ended) else kept).add(key)
         if not waiting:
             respond(TombstonesKept(sorted(kept)))
 
-    def _forget(
+    def _collect_key(
         self, key: bytes, digest: bytes, ended: Callable[[bytes, StorageError | None], None]
     ) -> bool:
-        """Start to forget a key; `ended` is called later.
+        """Start to collect a key; `ended` is called later.
 
         Returns False, and never calls `ended`, if the key must be kept.
         """

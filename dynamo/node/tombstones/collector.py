@@ -1,8 +1,8 @@
-"""Collects tombstones: forgets a deleted key after nothing can bring its value back.
+"""Collects tombstones: removes a deleted key after nothing can bring its value back.
 
-Riak and Cassandra forget by time (`delete_mode`, `gc_grace_seconds`). A node that was away for
+Riak and Cassandra collect by time (`delete_mode`, `gc_grace_seconds`). A node that was away for
 longer brings the value back. Here every node must have shown that it has nothing older left,
-however long this takes. So a node that is down delays forgetting.
+however long this takes. So a node that is down delays collecting.
 
     rounds     every few seconds, all nodes are asked for their clocks, once for all keys
                (`rounds.py`)
@@ -12,7 +12,7 @@ however long this takes. So a node that is down delays forgetting.
                removed since that round? All other nodes, once for many partitions: do you hold
                nothing in them, and has nothing been removed? Nodes that cannot confirm this are
                asked about each key
-    collect    the primaries forget the key if they still hold just this tombstone; this node last.
+    collect    the primaries collect the key if they still hold just this tombstone; this node last.
                For some seconds they do not take it back from each other (`storage/collected.py`)
 
 So a key costs two messages to each of its primaries, shared with 200 other keys, regardless of the
@@ -53,8 +53,8 @@ are two *waits*, in each of which the clock of every node advances by 3 S + H.
 8. Members. A node that joins holds nothing. Writes from a removed node are refused by every node
    that knows of the removal. In all rounds all nodes know the same members; otherwise everything
    starts again. A second collector with another view of the ring asks the same questions, and
-   forgets a key no sooner.
-9. So nothing stale is left anywhere, and nothing stale can appear again. If the request to forget a
+   collects a key no sooner.
+9. So nothing stale is left anywhere, and nothing stale can appear again. If the request to collect a
    key comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
    that the tombstone covers (`Siblings.write`).
@@ -234,10 +234,10 @@ class Tombstones(Part):
             else:
                 ripe += self._ripe(partition, keys, settled.clocks[self._view.me], found)
             while questions is not None and len(ripe) >= KEYS_MAX:
-                await self._forget(questions, ripe[:KEYS_MAX], found)
+                await self._collect_ripe(questions, ripe[:KEYS_MAX], found)
                 del ripe[:KEYS_MAX]
         if questions is not None and ripe:
-            await self._forget(questions, ripe, found)
+            await self._collect_ripe(questions, ripe, found)
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, list[Tombstone]]]:
         """The dead keys of some partitions, read page by page with pauses."""
@@ -279,18 +279,18 @@ class Tombstones(Part):
             self._store.strike(key, _removed)
         return None
 
-    async def _forget(
+    async def _collect_ripe(
         self, questions: Questions, ripe: Sequence[Ripe], found: TombstoneTally
     ) -> None:
         """Collect those of these keys that all nodes confirm, at the permitted rate."""
         await self._pacer.admit(len(ripe), rate_min=self._allowance.rate)
-        waits = await questions.forget(ripe)
+        waits = await questions.collect(ripe)
         for key, reason in waits.items():
             found.wait([key], reason)
-        forgotten = len(ripe) - len(waits)
-        found.owned -= forgotten
-        found.collected += forgotten
-        self._count_collected(forgotten)
+        collected = len(ripe) - len(waits)
+        found.owned -= collected
+        found.collected += collected
+        self._count_collected(collected)
 
     def _count_collected(self, keys: int) -> None:
         self._counters.tombstones_collected += keys

@@ -1,4 +1,4 @@
-"""Asks other nodes whether deleted keys can be forgotten (`collector.py`)."""
+"""Asks other nodes whether deleted keys can be collected (`collector.py`)."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -33,7 +33,7 @@ _REASONS: Final = {
 
 
 class Ripe(NamedTuple):
-    """A deleted key that its owner is ready to forget.
+    """A deleted key that its owner is ready to collect.
 
     Attributes:
         key: encoded.
@@ -47,11 +47,11 @@ class Ripe(NamedTuple):
 
 
 COLLECT_TRIES = 3
-"""How often a node is asked to forget keys before all has to begin again."""
+"""How often a node is asked to collect keys before all has to begin again."""
 
 
 class Questions:
-    """Forgets deleted keys of some partitions, if all nodes confirm that this is possible."""
+    """Collects deleted keys of some partitions, if all nodes confirm that this is possible."""
 
     def __init__(
         self,
@@ -78,8 +78,8 @@ class Questions:
         self._call_timeout_s = call_timeout_s
         self._holders: dict[int, list[NodeId]] | None = None
 
-    async def forget(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
-        """Forget what is possible. Returns the other keys with the reasons why they must wait."""
+    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+        """Collect what is possible. Returns the other keys with the reasons why they must wait."""
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled.members:
@@ -140,7 +140,7 @@ class Questions:
     async def _collect(
         self, settled: Sequence[Ripe], primaries: dict[bytes, tuple[NodeId, ...]]
     ) -> dict[bytes, str]:
-        """Let the other primaries forget these keys, then this node. Returns those that remain."""
+        """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
         for key, _, digest in settled:
@@ -155,14 +155,14 @@ class Questions:
             request = TombstoneCollect([one.key for one in mine], [one.digest for one in mine])
             kept |= await self._collect_at({me: request})
         return {
-            one.key: "not all replicas have forgotten it yet" for one in settled if one.key in kept
+            one.key: "not all replicas have collected it yet" for one in settled if one.key in kept
         }
 
     async def _collect_at(self, asked: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
         """Returns the keys that some of these nodes may still hold.
 
         Nodes that do not answer in time are asked again. Otherwise anti-entropy would return the
-        tombstone to the nodes that have forgotten it, and all waits would start again.
+        tombstone to the nodes that have collected it, and all waits would start again.
         """
         kept: set[bytes] = set()
         for _ in range(COLLECT_TRIES):

@@ -71,7 +71,7 @@ class TombstoneAsk(Request[TombstoneStands]):
 
 @reply(77)
 class TombstonesKept(Reply):
-    """The keys that the node did not forget; the others are durably forgotten.
+    """The keys that the node did not collect; the others are durably collected.
 
     Attributes:
         keys: encoded keys.
@@ -82,7 +82,7 @@ class TombstonesKept(Reply):
 
 @request(15, fence=Fence.NONE, is_write=True, awaits=Awaits.STATES)
 class TombstoneCollect(Request[TombstonesKept]):
-    """Asks the peer to forget those deleted keys whose states are exactly these.
+    """Asks the peer to collect those deleted keys whose states are exactly these.
 
     Attributes:
         keys: encoded keys.
