@@ -109,11 +109,6 @@ class SetOutcome:
         return self.survivors - self.acknowledged
 
     @property
-    def acknowledged_percent(self) -> float:
-        """Acknowledged elements, in percent of those sent."""
-        return 100 * len(self.acknowledged) / len(self.sent) if self.sent else 0.0
-
-    @property
     def lost_percent(self) -> float:
         """Lost elements, in percent of those acknowledged."""
         return 100 * len(self.lost) / len(self.acknowledged) if self.acknowledged else 0.0

@@ -1,6 +1,8 @@
 """The result of a run as a table for the terminal and as JSON."""
 
 import json
+import platform
+import sysconfig
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 
@@ -8,10 +10,30 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from dynamo.bench.interpreter import interpreter
 from dynamo.bench.plan import Plan
 from dynamo.bench.summary import OperationSummary, Summary
 from dynamo.credentials import Credentials
+
+
+def interpreter() -> str:
+    """The interpreter of this process, and its build: figures of two cannot be compared."""
+    built = optimisations(sysconfig.get_config_var("CONFIG_ARGS"))
+    return f"{platform.python_implementation()} {platform.python_version()}, {built}"
+
+
+def optimisations(configured: str | None) -> str:
+    """What the arguments of CPython's `configure` say about optimisations."""
+    if configured is None:
+        return "optimisations unknown"
+    given = {word.strip("'") for word in configured.split()}
+    has = {
+        "PGO": given & {"--enable-optimizations", "--enable-optimizations=yes"},
+        "LTO": {word for word in given if word.startswith("--with-lto")} - {"--with-lto=no"},
+    }
+    if used := [name for name, words in has.items() if words]:
+        return f"built with optimisations ({', '.join(used)})"
+    # Some distributions optimise by other means, which leave no trace here.
+    return "configured without --enable-optimizations"
 
 
 def to_json(plan: Plan, summary: Summary) -> str:

@@ -69,11 +69,6 @@ def by_stand_ins(reply: Reply) -> Reply:
     return reply._replace(head=f"{reply.head}X-Dynamo-Primaries: 0\r\n")
 
 
-def unknown_type(bucket_type: bytes) -> Reply:
-    """The answer where a path names an unknown bucket type."""
-    return text(404, f"Unknown bucket type: {bucket_type.decode('utf-8', 'surrogateescape')}")
-
-
 STATUS_LINES: Final = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus
 }

@@ -28,7 +28,7 @@ from typing import NamedTuple
 import uvloop
 
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.interpreter import interpreter
+from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port

@@ -33,7 +33,7 @@ from pathlib import Path
 from random import Random
 from statistics import quantiles
 
-from dynamo.bench.interpreter import interpreter
+from dynamo.bench.report import interpreter
 from dynamo.client.client import Client
 from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.backups import window_s

@@ -19,7 +19,7 @@ import uvloop
 
 from chaos.host.ports import free_ports
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.interpreter import interpreter
+from dynamo.bench.report import interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import (
     CONNECTIONS,

@@ -54,8 +54,8 @@ are two *waits*, in each of which the clock of every node advances by 3 S + H.
    that knows of the removal. In all rounds all nodes know the same members; otherwise everything
    starts again. A second collector with another view of the ring asks the same questions, and
    collects a key no sooner.
-9. So nothing stale is left anywhere, and nothing stale can appear again. If the request to collect a
-   key comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
+9. So nothing stale is left anywhere, and nothing stale can appear again. If the request to collect
+   a key comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
    that the tombstone covers (`Siblings.write`).
 

@@ -1,6 +1,6 @@
 """A connection prefers its first choice of node, uses others if it fails, and comes back."""
 
-from dynamo.bench.route import REST_S_MAX, REST_S_MIN, Route
+from dynamo.bench.load import REST_S_MAX, REST_S_MIN, Route
 
 
 def test_a_connection_starts_with_its_first_choice() -> None:

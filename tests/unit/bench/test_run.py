@@ -19,8 +19,8 @@ from click.testing import CliRunner
 from dynamo.bench import command
 from dynamo.bench.cluster import find_processes
 from dynamo.bench.command import bench
-from dynamo.bench.interpreter import optimisations
 from dynamo.bench.plan import Node, Plan
+from dynamo.bench.report import optimisations
 from dynamo.bench.run import BenchFailed, Environment, run
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key

@@ -119,7 +119,7 @@ def test_a_set_that_keeps_all_has_lost_nothing() -> None:
     assert outcome.acknowledged == outcome.survivors == outcome.sent == {"1", "2"}
     assert not outcome.lost | outcome.unacknowledged
     assert outcome.losses == ()
-    assert (outcome.lost_percent, outcome.acknowledged_percent) == (0.0, 100.0)
+    assert outcome.lost_percent == 0.0
 
 
 def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
@@ -152,7 +152,7 @@ def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:
     assert outcome.sent == {"1", "2", "3"}
     assert outcome.unacknowledged == {"2"}
     assert not outcome.acknowledged | outcome.lost
-    assert (outcome.lost_percent, outcome.acknowledged_percent) == (0.0, 0.0)
+    assert outcome.lost_percent == 0.0
 
 
 def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None:
@@ -167,7 +167,7 @@ def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None
 
 def test_a_set_to_which_nothing_was_added_is_empty() -> None:
     outcome = set_outcome([], [])
-    assert (outcome.lost_percent, outcome.acknowledged_percent) == (0.0, 0.0)
+    assert outcome.lost_percent == 0.0
 
 
 def test_a_cart_that_lost_an_item_and_one_that_came_back_are_told_apart() -> None:
