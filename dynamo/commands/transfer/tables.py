@@ -11,7 +11,6 @@ from typing import Final
 import msgspec
 from msgspec.json import Decoder
 
-from dynamo.commands.transfer.cells import guarded, hides_formula, unguarded, without_formulas
 from dynamo.commands.transfer.headers import (
     SEPARATORS,
     Header,
@@ -237,3 +236,48 @@ def _record(row: dict[str, str]) -> Record:
             if str(error).endswith(f"`$.{name}`"):
                 raise ValueError(f"{name} is {fields[name]!r:.80}, but must be {form}") from None
         raise ValueError(str(error)) from None
+
+
+# -- spreadsheets --------------------------------------------------------------------------------
+# A cell that would become a formula, a number or a date is written with an apostrophe before it,
+# as OWASP advises against CSV injection. So is one that has apostrophes there already, which makes
+# it possible to take exactly that one away.
+
+_MONTH: Final = r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}"
+
+_CONVERTED: Final = re.compile(
+    rf"""'*+(?:
+        [\s=+\-@\#\uff1d\uff0b\uff0d\uff20]                    # formulas, errors; full-width too
+      | (?:true|false) \Z
+      | (?! (?:0|[1-9]\d{{0,10}}) \Z )                         # these come back as they were
+        (?= .{{1,40}} \Z ) (?= \D*\d )
+        (?: [\d\s.,:/%+\-()$€£¥] | (?<=\d)[etz] | [ap]m | {_MONTH} )++ \Z
+    )""",
+    re.VERBOSE | re.IGNORECASE,
+)
+
+_FORMULA: Final = r"[=+\-@\uff1d\uff0b\uff0d\uff20]"
+_HIDDEN: Final = re.compile(rf'([,;|\t\n][ "]*)({_FORMULA})')
+
+
+def hides_formula(text: str, separator: str) -> bool:
+    """Whether a formula begins within the text, for a reader that splits at another separator.
+
+    Quotes count only at the start of a cell, so for that reader they hold nothing together.
+    """
+    return any(found[1][0] != separator for found in _HIDDEN.finditer(text))
+
+
+def without_formulas(json: str) -> str:
+    """The same JSON, which has no negative number, with the start of each such formula escaped."""
+    return _HIDDEN.sub(lambda found: f"{found[1]}\\u{ord(found[2]):04x}", json)
+
+
+def guarded(text: str) -> str:
+    """The cell for a text."""
+    return f"'{text}" if _CONVERTED.match(text) else text
+
+
+def unguarded(cell: str) -> str:
+    """The inverse of `guarded`."""
+    return cell[1:] if cell.startswith("'") and _CONVERTED.match(cell[1:]) else cell

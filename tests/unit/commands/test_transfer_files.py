@@ -14,14 +14,13 @@ from hypothesis import strategies as st
 
 from dynamo import Found, Value
 from dynamo.commands.transfer import json_lines, rows, tables
-from dynamo.commands.transfer.cells import guarded
 from dynamo.commands.transfer.files import read_entries
 from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.json_lines import line_of
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import Layout, records_of
 from dynamo.commands.transfer.redis_values import as_redis_value, as_value
-from dynamo.commands.transfer.tables import header_row, row_of
+from dynamo.commands.transfer.tables import guarded, header_row, row_of
 from dynamo.core.expiry import NEVER_MS
 
 CSV = 'key,value\nä,"1,5"\n007,"two\nlines"\n'
