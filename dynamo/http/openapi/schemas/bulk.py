@@ -1,81 +1,72 @@
-"""Schemas of requests for many keys, and of their results. Pure."""
+"""Schemas of requests for many keys and of their results, made from their structs. Pure."""
 
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.core.bulk import BINARY_TYPE, KEYS_MAX, TEXT_TYPE
-from dynamo.http.openapi.parts import (
-    BASE64,
-    FLAG,
-    NUMBER,
-    TEXT,
-    WHOLE,
-    Json,
-    array,
-    of,
-    record,
-    table,
-)
+import msgspec
+
+from dynamo.core import bulk
+from dynamo.http.openapi.parts import TEXT, Json, array, of, record
 from dynamo.http.openapi.schemas.properties import TTL_S
 
-_KEY: Final = {"key": TEXT, "key_base64": of("Instead of `key`, for any bytes.", BASE64)}
-_CONTEXT: Final = of("From a read: a write that sends it back replaces what that showed.", BASE64)
-_LEFT_S: Final = of("Seconds until the value expires, if it does.", NUMBER)
-
-
-def _texts(count: int, description: str) -> Json:
-    return of(description, array({**array(TEXT), "minItems": count, "maxItems": count}))
-
-
-_VALUE: Final = {
-    "value": of("The body, if it is UTF-8.", TEXT),
-    "value_base64": of("Instead of `value`, for any bytes.", BASE64),
-    "content_type": of(f"By default `{TEXT_TYPE}`, or `{BINARY_TYPE}` for base64.", TEXT),
-    "content_encoding": TEXT,
-    "meta": table(TEXT, "As the headers `X-Riak-Meta-...`; names are kept in lower case."),
-    "indexes": _texts(2, "Field and term of each index entry."),
-    "links": _texts(3, "Bucket, key and tag of each link."),
+_MEANINGS: Final = {
+    "key_base64": "Instead of `key`, for any bytes.",
+    "value": "The body, if it is UTF-8.",
+    "value_base64": "Instead of `value`, for any bytes.",
+    "content_type": f"By default `{bulk.TEXT_TYPE}`, or `{bulk.BINARY_TYPE}` for base64.",
+    "meta": "As the headers `X-Riak-Meta-...`; names are kept in lower case.",
+    "indexes": "Field and term of each index entry.",
+    "links": "Bucket, key and tag of each link.",
+    "context": "From a read: a write that sends it back replaces what that showed.",
+    "ttl_s": "Seconds until the value expires, if it does.",
+    "modified_at_ms": "When it was written, in Unix time.",
+    "status": "As for a request for this key alone.",
+    "values": "One with status 200, all siblings with 300.",
+    "primaries": "Only stand-ins answered, so a missing object may exist.",
+    "error": "Why it failed.",
+    "definite": "Whether it surely had no effect; sent with each error.",
+    "acks": "Nodes that are known to hold a write of unknown outcome.",
+    "retry_after_s": "With status 429, the seconds to wait.",
+    "failed": "How many have an `error`.",
 }
 
 
+def _record(struct: type, description: str, *required: str, **narrower: Json) -> Json:
+    """The schema of a struct. A field that is None is left out, and no number is negative."""
+    fields = {}
+    made = msgspec.json.schema_components([struct])[1][struct.__name__]
+    for name, schema in made["properties"].items():
+        [field] = [one for one in schema.get("anyOf", [schema]) if one.get("type") != "null"]
+        field.pop("default", None)
+        if field["type"] in ("integer", "number"):
+            field["minimum"] = 0
+        field = narrower.get(name, field)
+        fields[name] = of(_MEANINGS[name], field) if name in _MEANINGS else field
+    return record(description, {name: fields.pop(name) for name in required}, **fields)
+
+
 def _request(description: str, item: Json) -> Json:
-    return record(description, {"keys": {**array(item), "maxItems": KEYS_MAX}})
+    return record(description, {"keys": {**array(item), "maxItems": bulk.KEYS_MAX}})
 
 
-_SIBLING: Final = record(
-    "A value, or a tombstone that is concurrent with one.",
-    {},
-    **_VALUE,
-    ttl_s=_LEFT_S,
-    modified_at_ms=of("When it was written, in Unix time.", WHOLE),
-    deleted=FLAG,
-)
-
-_RESULT: Final = record(
-    "What became of one key.",
-    {"status": of("As for a request for this key alone.", WHOLE)},
-    **_KEY,
-    values=of("One with status 200, all siblings with 300.", array(_SIBLING)),
-    context=_CONTEXT,
-    primaries=of("Only stand-ins answered, so a missing object may exist.", {"const": 0}),
-    ttl_s=_LEFT_S,
-    error=of("Why it failed.", TEXT),
-    definite=of("Whether it surely had no effect; sent with each error.", FLAG),
-    acks=of("Nodes that are known to hold a write of unknown outcome.", WHOLE),
-    retry_after_s=of("With status 429, the seconds to wait.", NUMBER),
+_SIBLING: Final = _record(bulk.Sibling, "A value, or a tombstone that is concurrent with one.")
+_RESULT: Final = _record(
+    bulk.Result, "What became of one key.", "status", values=array(_SIBLING), primaries={"const": 0}
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "BulkGet": _request("Keys to read.", {"anyOf": [TEXT, record("A key.", {}, **_KEY)]}),
+    "BulkGet": _request("Keys to read.", {"anyOf": [TEXT, _record(bulk.Item, "A key.")]}),
     "BulkPut": _request(
         "Values to store; those of one key are stored in order.",
-        record("A key and its value.", {}, **_KEY, **_VALUE, context=_CONTEXT, ttl_s=TTL_S),
+        _record(bulk.PutItem, "A key and its value.", ttl_s=TTL_S),
     ),
     "BulkDelete": _request(
-        "Keys to delete.", {"anyOf": [TEXT, record("A key.", {}, **_KEY, context=_CONTEXT)]}
+        "Keys to delete.", {"anyOf": [TEXT, _record(bulk.DeleteItem, "A key.")]}
     ),
-    "BulkResults": record(
+    "BulkResults": _record(
+        bulk.Results,
         "The results, in the order of the request.",
-        {"failed": of("How many have an `error`.", WHOLE), "results": array(_RESULT)},
+        *("failed", "results"),
+        results=array(_RESULT),
     ),
 }
