@@ -24,6 +24,7 @@ from dynamo.api.operations import Operations
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
+from dynamo.api.scripts import Scripts
 from dynamo.api.users import Users
 from dynamo.node.node import Node
 from dynamo.tls.certificates import Certificates
@@ -40,6 +41,7 @@ class Api:
         datatypes: reads and updates of counters, sets, maps and the like.
         operations: any number of those, as Redis has them.
         databases: the numbered databases of Redis clients.
+        scripts: those that Redis clients have loaded.
         buckets: properties, types and lists.
         queries: finds keys by their names and terms.
         cluster: changes of the members and of the level.
@@ -102,6 +104,7 @@ class Api:
         self.large_answers = LargeAnswers(self.memory_bytes_max)
         self.operations = Operations(self.objects, self.datatypes, keys, self.admission)
         self.databases = Databases(node, self.operations, self.answer_memory)
+        self.scripts = Scripts(node, self.databases)
         self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None
 

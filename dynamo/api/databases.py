@@ -61,16 +61,16 @@ class Databases:
             NotPresent: the old key is missing.
         """
         deadline_s = self._clock_s() + timeout_s
-        (seen,) = await self._all([(old, [LOOK])], deadline_s, memory)
+        (seen,) = await self.run_all([(old, [LOOK])], deadline_s, memory)
         if seen.found is None:
             raise NotPresent("no such key")
         if old == new:
             return
-        (restored,) = await self._all([(new, [Restore(seen.found)])], deadline_s)
+        (restored,) = await self.run_all([(new, [Restore(seen.found)])], deadline_s)
         if restored.refusal is not None:
             raise BadRequest("the key holds a plain object, which cannot be renamed")
         try:
-            await self._all([(old, [Delete()])], deadline_s)
+            await self.run_all([(old, [Delete()])], deadline_s)
         except DynamoError as error:
             raise OutcomeUnknown(f"the new key is written, the old may remain: {error}") from error
 
@@ -111,7 +111,7 @@ class Databases:
             some = names[start : start + AT_ONCE_MAX]
             steps = [(Key(*database, name), [LOOK]) for name in some]
             try:
-                seen = await self._all(steps, deadline_s, memory)
+                seen = await self.run_all(steps, deadline_s, memory)
             finally:
                 memory.release()
             kinds = [one.found and one.found.kind for one in seen]
@@ -131,7 +131,7 @@ class Databases:
                 async with aclosing(self._pages(database, deadline_s)) as pages:
                     async for page in pages:
                         steps = [(Key(*database, name), [Delete()]) for name in page]
-                        deleted += len(await self._all(steps, deadline_s))
+                        deleted += len(await self.run_all(steps, deadline_s))
         except DynamoError as error:
             if not deleted:
                 raise
@@ -155,10 +155,10 @@ class Databases:
             prefix=prefix or None,
         )
 
-    async def _all(
+    async def run_all(
         self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
-        """Run steps of one operation each, and raise unless all succeed."""
+        """The first outcome of each step. Raises unless all succeed."""
         done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
         if (failure := failure_of(steps, done)) is not None:
             raise failure

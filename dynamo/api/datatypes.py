@@ -9,6 +9,7 @@ from dynamo.api.buckets import Buckets
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import Objects, Trace
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.commands.scripts import require_few_scripts
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import object_in
 from dynamo.core.datatypes.operations import (
@@ -95,6 +96,8 @@ class Datatypes:
         takes it if the next update is sure to read it. The bucket's TTL is not applied.
         """
         self._node.view.require_level(2, "a data type")
+        if len(update.operations) > 1:
+            require_few_scripts(update.operations)
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
         overwrites = all(map(_only_overwrites, update.operations, repeat(self._node.view.level)))
         is_ordered = not (overwrites and reads_all_writes(read, write))

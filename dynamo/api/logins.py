@@ -179,6 +179,15 @@ class Logins:
         user = credentials and self._recognised(credentials)
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
 
+    def granted(
+        self, credentials: Credentials | None, asked: tuple[Permission, ...], scope: Scope
+    ) -> tuple[Permission, ...]:
+        """Those of these permissions that a caller whose login was checked has on a scope."""
+        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+            return asked
+        user = credentials and self._recognised(credentials)
+        return tuple(permission for permission in asked if user and user.may(permission, scope))
+
     def _limited(self, credentials: Credentials | None) -> User | None:
         """The caller, if a rate limit applies."""
         if credentials is None or not self._is_on:

@@ -8,6 +8,7 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.doubts import doubts_about
 from dynamo.core.users.passwords import GENERATED_BYTES, SALT_BYTES, generated, hash_generated
+from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
@@ -20,6 +21,7 @@ class Users:
     def __init__(
         self, node: Node, passwords: PasswordChecks, secret_bytes: Callable[[int], bytes]
     ) -> None:
+        self._view = node.view
         self._book = node.view.users
         self._properties = node.properties
         self._publisher = node.user_publisher
@@ -65,6 +67,9 @@ class Users:
     async def _publish(
         self, name: str, fact: Fact, change: UserChange, password: str | None
     ) -> UserChanged:
+        if any(grant.permission is Permission.SCRIPT for grant in change.grant):
+            # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
+            self._view.require_level(3, f"a grant of {Permission.SCRIPT}")
         unaware = await self._publisher.publish(fact)
         user = self._book.users.get(name)
         return UserChanged(

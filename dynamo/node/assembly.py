@@ -65,6 +65,7 @@ from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.requests.updates.scripting import Scripting
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.stats import Stats
@@ -93,6 +94,7 @@ class Assembly(ABC):
         cluster_ms: the time by which values expire; a majority corrects a wrong wall clock.
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
+        scripting: runs scripts.
         listing: lists keys and buckets.
         dumping: reads the pages of dumps.
         restoring: restores them.
@@ -216,6 +218,7 @@ class Assembly(ABC):
         self.plans = self.elasticity.plans
         self._joining = self._make_joining()
         self._searching = self._make_searching()
+        self.scripting = Scripting()
         self.coordinator = self._make_coordinator()
         self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(self.view, self.replica, self._host)
@@ -450,6 +453,7 @@ class Assembly(ABC):
             replica_timeout_s=self.config.replica_timeout_s,
             stragglers_s_max=self.cluster.stragglers_s_max,
             read_repair=self.config.read_repair,
+            run_script=self.scripting.run,
             state_bytes_max=self.config.siblings_bytes_max,
         )
         return Coordinator(

@@ -230,10 +230,11 @@ class Session:
             needs = sorted(self._transaction.needs)
         if needs and not self.awaits_login:
             client.api.databases.require_usable()
-        if not self._checks_logins:
-            return None
-        scope = _ALL_DATABASES if command.is_for_all else client.database
-        return self._logins.check(client.credentials, client.origin, needs, scope, keys=0)
+        check = None
+        if self._checks_logins:
+            scope = _ALL_DATABASES if command.is_for_all else client.database
+            check = self._logins.check(client.credentials, client.origin, needs, scope, keys=0)
+        return check if command.waits_for is None else command.waits_for(client, words, check)
 
     def _count(self, keys: int) -> None:
         if self._checks_logins:

@@ -60,9 +60,16 @@ class Several:
     replies: Sequence["Reply"]
 
 
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """The bytes of one reply, as a script has made them."""
+
+    data: bytes
+
+
 Reply: TypeAlias = (
     "bytes | int | Status | Failure | Prose | Members | Lazy | Push | Several | Sequence[Reply]"
-    " | Mapping[bytes, Reply] | None"
+    " | Mapping[bytes, Reply] | Encoded | None"
 )
 
 OK: Final = Status(b"OK")
@@ -116,6 +123,8 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
             pieces.append(b":%d\r\n" % reply)
         case None:
             pieces.append(b"_\r\n" if protocol == 3 else b"$-1\r\n")
+        case Encoded(data):
+            pieces.append(data)
         case Failure():
             text = str(reply).encode("utf-8", "surrogateescape")
             pieces.append(b"-%b\r\n" % text.translate(_ONE_LINE))

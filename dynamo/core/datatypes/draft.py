@@ -1,9 +1,9 @@
 """Applies operations to what a key holds. An operation that is refused has changed nothing."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
@@ -40,11 +40,13 @@ from dynamo.core.datatypes.operations import (
     Touch,
 )
 from dynamo.core.datatypes.trees import has_removed, is_pending
-from dynamo.core.datatypes.versions import pack
+from dynamo.core.datatypes.versions import pack, unpack_content
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import Context
+from dynamo.core.steps import Steps
 
+_SAVED_BYTES_PER_STEP = 256
 _PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
 
 
@@ -60,6 +62,7 @@ class Draft:
         expired: the earlier lives of the key. Only what a client removes is removed from them.
         is_changed: whether there is anything to store.
         has_claims: whether it has made a `Claim`.
+        claims_texts: each text is a claim, because it depends on what a script has read.
     """
 
     def __init__(
@@ -83,11 +86,35 @@ class Draft:
         """
         self.content = content
         self.expired = expired
-        self.is_changed = self.has_claims = False
+        self.is_changed = self.has_claims = self.claims_texts = False
         self._level = level
         self._dot = dot
         self._now_ms = now_ms
         self._context = context
+
+    @property
+    def dot(self) -> Dot:
+        """Of the update."""
+        return self._dot
+
+    @property
+    def now_ms(self) -> int:
+        """The time of the update."""
+        return self._now_ms
+
+    def saved(self, work: Steps) -> Callable[[], None]:
+        """A function that undoes all later operations."""
+        before = self.content, list(self.expired), self.is_changed, self.has_claims
+        lives = [(life, pack(life)) for life in (self.content, *self.expired) if life]
+        work.steps += sum(len(packed) for _, packed in lives) // _SAVED_BYTES_PER_STEP
+
+        def undo() -> None:
+            self.content, self.expired, self.is_changed, self.has_claims = before
+            for life, packed in lives:  # in place, since a life is told by its identity
+                for name, value in asdict(unpack_content(packed)).items():
+                    setattr(life, name, value)
+
+        return undo
 
     def apply(self, operation: Operation) -> Result:
         """Apply one operation."""
@@ -156,7 +183,7 @@ class Draft:
         if is_claim and at_ms is not None and at_ms <= self._now_ms:
             return Result(0, packed)  # it would store nothing, so any number of clients would win
         root = Node((self._text(setting.text, old.root if old else Node(), is_claim=is_claim),))
-        if not is_claim:
+        if not (is_claim or self.claims_texts):
             self.expired = []
         if not setting.keeps_expiry:
             self._replace(Kind.STRING, root, at_ms)
@@ -265,7 +292,7 @@ class Draft:
     def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
         """A text that is later than the one it replaces, and so than those which that one hid."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
-        made = Claim if is_claim and self._level >= 3 else Text
+        made = Claim if (is_claim or self.claims_texts) and self._level >= 3 else Text
         self.has_claims |= made is Claim
         return made(*self._dot, max([self._now_ms, *times_ms]), text)
 

@@ -156,6 +156,25 @@ class Confirm(_Operation, frozen=True):
     expires_at_ms: int | None
 
 
+class Script(_Operation, frozen=True):
+    """Runs Lua, whose commands are further operations. It needs level 3.
+
+    Result: 1 if it must have one winner, and in `packed` the bytes of its reply.
+
+    Attributes:
+        keys: the name of the key, any number of times.
+        granted: those permissions of its user that commands need.
+        protocol: the version of RESP for its reply.
+    """
+
+    source: bytes
+    keys: tuple[bytes, ...]
+    arguments: tuple[bytes, ...]
+    granted: tuple[str, ...]
+    is_read_only: bool = False
+    protocol: int = 2
+
+
 Operation: TypeAlias = (
     Look
     | SetText
@@ -171,6 +190,7 @@ Operation: TypeAlias = (
     | Keep
     | Observe
     | Confirm
+    | Script
 )
 
 
@@ -237,12 +257,14 @@ def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
 
 def names_an_instant(operation: Operation) -> bool:
     """Whether this needs the right time, whatever the key holds."""
-    return isinstance(operation, SetText | Touch) and operation.expires_at_ms is not None
+    if isinstance(operation, SetText | Touch):
+        return operation.expires_at_ms is not None
+    return type(operation) is Script
 
 
 def has_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:
-        case SetText(only_if="missing") | Take() | Assign(only_if_missing=True):
+        case SetText(only_if="missing") | Take() | Assign(only_if_missing=True) | Script():
             return True
     return False

@@ -11,19 +11,28 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
    clocks, and that finds every acknowledged update (`node/requests/` chooses the replicas).
 """
 
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
-from dynamo.core.datatypes.operations import Append, Confirm, Delete, Result, Update, has_one_winner
+from dynamo.core.datatypes.operations import (
+    Append,
+    Confirm,
+    Delete,
+    Result,
+    Script,
+    Update,
+    has_one_winner,
+)
 from dynamo.core.datatypes.versions import LIVES_MAX, Version, first_expiry_ms, to_value
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Siblings
+from dynamo.core.steps import Steps
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, NotReady
 
 MEMBERS_MAX = 10_000
 """Members and fields of one key, at all depths together. Each update sends the whole value."""
@@ -36,6 +45,9 @@ SETTLED_MS: Final = 1000
 """The difference to `LATE_MS` allows for that between the times of two nodes."""
 
 _MEMBER_BYTES_MIN = 4  # encoded
+
+
+RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
 
 
 class Moment(NamedTuple):
@@ -74,7 +86,13 @@ class Updated(NamedTuple):
 
 
 def state_after_update(
-    state: Siblings, actor: Actor, floor: int, update: Update, moment: Moment, bytes_max: int
+    state: Siblings,
+    actor: Actor,
+    floor: int,
+    update: Update,
+    moment: Moment,
+    bytes_max: int,
+    run_script: RunScript | None = None,
 ) -> Updated:
     """Apply an update at a replica that holds `state`.
 
@@ -85,6 +103,7 @@ def state_after_update(
         update: the operations.
         moment: the time and the level.
         bytes_max: limit for the value, and for what all results tell together.
+        run_script: applies a `Script`, which is refused without it.
 
     Raises:
         BadRequest: the key would grow beyond a limit, or the results would be too large.
@@ -101,8 +120,14 @@ def state_after_update(
     old_at_ms = old.expires_at_ms if old else None
     draft = Draft(old, expired, dot, now_ms, update.context, level)
     results, told_bytes, copied_bytes, has_won = [], 0, 0, False
+    work = Steps()
     for operation in update.operations:
-        result = draft.apply(operation)
+        if type(operation) is not Script:
+            result = draft.apply(operation)
+        elif run_script is not None and level >= 3:
+            result = run_script(operation, draft, work)
+        else:
+            raise NotReady("this node does not know yet that the cluster runs scripts")
         if result.refusal is not None and update.is_atomic:
             return Updated(state, [result] * len(update.operations))
         told_bytes += len(result.packed)

@@ -23,6 +23,7 @@ class Permission(enum.StrEnum):
     LIST_BUCKETS = "riak_kv.list_buckets"
     GET_BUCKET_TYPE = "riak_core.get_bucket_type"
     SET_BUCKET_TYPE = "riak_core.set_bucket_type"
+    SCRIPT = "dynamo.script"
     OBSERVE = "dynamo.observe"
     OPERATE = "dynamo.operate"
     ADMIN = "dynamo.admin"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.datatypes.updates import RunScript
 from dynamo.core.ids import NodeId
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import Send
@@ -92,6 +93,7 @@ class Environment:
     stragglers_s_max: float
     read_repair: bool
     state_bytes_max: int
+    run_script: RunScript | None = None
     loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
     deadlines: Deadlines = field(default_factory=Deadlines)
 

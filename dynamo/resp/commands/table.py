@@ -1,6 +1,7 @@
 """The table of all commands, and the reasons for which well-known others are refused."""
 
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
 from msgspec.structs import astuple
 
@@ -9,8 +10,10 @@ from dynamo.core.commands.keys import memory_usage
 from dynamo.core.commands.replies import OK, Failure, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands import handshake, info, keys, sentinel, subscriptions
+from dynamo.resp.commands import handshake, info, keys, scripts, sentinel, subscriptions
 from dynamo.resp.commands.command import Client, Runner
+
+_Check: TypeAlias = Awaitable[None] | None
 
 
 class Command(Row[Client], frozen=True):
@@ -20,11 +23,13 @@ class Command(Row[Client], frozen=True):
         run: carries it out alone.
         is_for_all: it needs its permissions on all databases.
         changes_connection: it changes what later commands mean.
+        waits_for: adds to the check of its login what must be done before it is planned.
     """
 
     run: Runner | None = None
     is_for_all: bool = False
     changes_connection: bool = False
+    waits_for: Callable[[Client, Words, _Check], _Check] | None = None
 
 
 _ANYONE: Final = None
@@ -32,6 +37,7 @@ _LOGIN: Final = ()
 _GET: Final = (Permission.GET,)
 _PUT: Final = (Permission.PUT,)
 _DELETE: Final = (Permission.DELETE,)
+_SCRIPT: Final = (Permission.SCRIPT,)
 _LIST: Final = (Permission.LIST_KEYS,)
 
 COMMANDS: Final = (
@@ -66,6 +72,15 @@ COMMANDS: Final = (
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
     Command("memory|usage", -3, _GET, memory_usage),
     *(Command(*astuple(row)) for row in ON_KEYS),
+    # scripts
+    Command("eval", -3, _SCRIPT, scripts.evaluate),
+    Command("eval_ro", -3, _SCRIPT, scripts.evaluate),
+    Command("evalsha", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.fetched),
+    Command("evalsha_ro", -3, _SCRIPT, scripts.evaluate, waits_for=scripts.fetched),
+    Command("script|load", 3, _SCRIPT, run=scripts.load),
+    Command("script|exists", -3, _SCRIPT, run=scripts.exists),
+    Command("script|kill", 2, _SCRIPT, scripts.kill),
+    Command("script|flush", -2, _SCRIPT + _DELETE, run=scripts.flush, is_for_all=True),
     # two keys, and whole databases
     Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename),
     Command("scan", -2, _LIST, run=keys.scan, reads_with=(b"TYPE", 2)),
@@ -76,12 +91,9 @@ COMMANDS: Final = (
 )
 
 _REFUSED: Final = {
-    "eval evalsha eval_ro evalsha_ro script function fcall fcall_ro": (
-        "this store runs no scripts, since no node has all keys; use MULTI on one key, or SET NX"
-    ),
+    "function fcall fcall_ro": "this store has no functions; use EVAL",
     "watch unwatch msetnx renamenx smove": (
-        "this store has no compare-and-swap and no transactions across keys;"
-        " use INCR, HSET, SADD or SET NX"
+        "this store has no WATCH and no transactions across keys; use a script on one key"
     ),
     "lpush rpush lpushx rpushx lpop rpop blpop brpop lmove blmove rpoplpush brpoplpush lmpop blmpop"
     " llen lrange lindex linsert lpos lrem lset ltrim": (

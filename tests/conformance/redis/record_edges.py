@@ -10,6 +10,7 @@ import json
 import sys
 from random import Random
 
+from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import play
 
@@ -29,7 +30,11 @@ COMPARE = {
     "hscan": "scan pairs",
 }
 WITH_KEYS = [
-    command for command in COMMANDS if command.needs and (command.plan or command.name == "rename")
+    command
+    for command in COMMANDS
+    if command.needs
+    and Permission.SCRIPT not in command.needs
+    and (command.plan or command.name == "rename")
 ]
 
 

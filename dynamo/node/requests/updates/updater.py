@@ -119,7 +119,7 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
         now_ms, now_ms - round(1000 * since_read_s), job.settled_ms, env.view.level
     )
     job.updated = updated = updates.state_after_update(
-        before, actor, floor, update, moment, env.state_bytes_max
+        before, actor, floor, update, moment, env.state_bytes_max, env.run_script
     )
     job.minted_by = None if updated.state is before else actor
     return updated.state

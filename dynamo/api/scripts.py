@@ -1,0 +1,127 @@
+"""The scripts that clients have loaded, by their SHA-1.
+
+A client may load one at one node and run it at another. So they are fields of 64 hashes in the
+bucket `redis/scripts`, and each node keeps the ones that it has used last. Both are bounded and
+drop the oldest, which a client loads again when it is told that it is unknown.
+"""
+
+import asyncio
+import re
+from collections import OrderedDict
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from dynamo.api.databases import Databases
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
+from dynamo.core.datatypes import content
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Operation, Remove, Result, Script
+from dynamo.core.ids import Actor, Bucket, Dot, Key
+from dynamo.core.steps import Steps
+from dynamo.errors import BadRequest
+from dynamo.node.node import Node
+
+BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
+HASHES: Final = 64
+HASH_BYTES_MAX: Final = 128 * 2**10
+CACHE_BYTES_MAX: Final = HASHES * HASH_BYTES_MAX
+
+_ENTRY_BYTES: Final = 256  # of a script, besides its source
+_SHA: Final = re.compile(rb"[0-9a-f]{40}")
+
+
+class Scripts:
+    """Stores and finds scripts. A script on a key is run as an operation of an update."""
+
+    def __init__(self, node: Node, databases: Databases) -> None:
+        self._node = node
+        self._databases = databases
+        self._cache = OrderedDict[bytes, bytes]()
+        self._cache_bytes = 0
+        self._clock_s = asyncio.get_running_loop().time
+
+    def require_usable(self) -> None:
+        """Raise `LevelTooLow` while a node of the cluster may not know scripts."""
+        self._node.view.require_level(3, "a script")
+
+    def cached(self, sha: bytes) -> bytes | None:
+        """The source of a script, if this node has it at hand."""
+        if sha in self._cache:
+            self._cache.move_to_end(sha)
+        return self._cache.get(sha)
+
+    def remember(self, source: bytes) -> bytes:
+        """Keep a script on this node only, and return its SHA-1."""
+        if self.cached(sha := _checked_sha(source)) is None:
+            self._keep(sha, source)
+        return sha
+
+    async def fetch(self, shas: Collection[bytes], timeout_s: float) -> None:
+        """Bring these scripts into the cache, as far as the cluster has them."""
+        deadline_s = self._clock_s() + timeout_s
+        wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
+        for key in sorted(set(map(_key_of, wanted))):
+            for sha, field in (await self._read(key, deadline_s)).items():
+                if sha in wanted and sha not in self._cache and sha_of(field.text) == sha:
+                    self._keep(sha, field.text)
+
+    async def store(self, source: bytes, timeout_s: float) -> None:
+        """Let all nodes find a script. Raises a `Failure` if it cannot be run."""
+        sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
+        self._node.scripting.compile(source)
+        fields = await self._read(key := _key_of(sha), deadline_s)
+        if sha in fields and fields[sha].text == source:
+            return
+        size_bytes, dropped = len(source) + _ENTRY_BYTES, []
+        for name in reversed(fields):  # a hash keeps the order in which they were added
+            size_bytes += len(fields[name].text) + _ENTRY_BYTES
+            if size_bytes > HASH_BYTES_MAX:
+                dropped.append(name)
+        operations: Sequence[Operation] = (
+            Assign(Kind.HASH, {sha: source}),
+            Remove(Kind.HASH, tuple(name for name in dropped if name != sha)),
+        )
+        (assigned,) = await self._databases.run_all([(key, operations)], deadline_s)
+        if assigned.refusal is not None:
+            raise BadRequest("the bucket redis/scripts holds other values; send SCRIPT FLUSH")
+
+    async def flush(self, timeout_s: float) -> None:
+        """Delete all stored scripts. Other nodes may go on running those that they have cached."""
+        steps = [(_key(number), [Delete()]) for number in range(HASHES)]
+        await self._databases.run_all(steps, self._clock_s() + timeout_s)
+        self._cache.clear()
+        self._cache_bytes = 0
+
+    def run_without_key(self, script: Script, work: Steps) -> Result:
+        """Run a script that has no key here. Raises `Overloaded`."""
+        node, own = self._node, Steps()
+        dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
+        result = node.scripting.run(script, Draft(None, [], dot, node.cluster_ms(), None, 3), own)
+        work.steps += own.steps
+        return result
+
+    async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.Node]:
+        (seen,) = await self._databases.run_all([(key, [LOOK])], deadline_s)
+        return {} if seen.found is None else seen.found.root.children
+
+    def _keep(self, sha: bytes, source: bytes) -> None:
+        self._cache[sha] = source
+        self._cache_bytes += len(source) + _ENTRY_BYTES
+        while self._cache_bytes > CACHE_BYTES_MAX:
+            self._cache_bytes -= len(self._cache.popitem(last=False)[1]) + _ENTRY_BYTES
+
+
+def _checked_sha(source: bytes) -> bytes:
+    if len(source) > SOURCE_BYTES_MAX:
+        raise BadRequest(f"a script has at most {SOURCE_BYTES_MAX} bytes")
+    return sha_of(source)
+
+
+def _key_of(sha: bytes) -> Key:
+    return _key(int(sha[:2], 16) % HASHES)
+
+
+def _key(number: int) -> Key:
+    return Key(*BUCKET, b"%d" % number)

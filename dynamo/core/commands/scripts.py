@@ -1,0 +1,169 @@
+"""A script on one key: its commands are applied to one draft, which is stored as one write.
+
+Nothing declares what a script is for, so its promise follows from the operations that it makes.
+
+1. Its first operation depends on nothing in the key. It is what it would be as a command.
+2. Increments and expiries commute. As long as it has made no others, it is a counter's update.
+3. Any other change may depend on what it has read, so the script has *decided*. That update has
+   one winner, as SET NX has, and its texts are claims. So those of a loser replace no winner's.
+
+A loser's other changes take effect. They remove or extend only the entries that it has read,
+because a delete spares unseen dots, and an expiry belongs to the life in which it was named.
+"""
+
+import hashlib
+import zlib
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, TypeAlias
+
+from dynamo.core.commands.command import Caller, Row, Words
+from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
+from dynamo.core.commands.table import ON_KEYS
+from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.operations import (
+    Increment,
+    Look,
+    Operation,
+    Outcome,
+    Result,
+    Script,
+    Seen,
+    Touch,
+    has_one_winner,
+)
+from dynamo.core.ids import Key
+from dynamo.core.steps import Steps
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import BadRequest
+
+SOURCE_BYTES_MAX: Final = 32 * 2**10
+"""Lua's compiler takes quadratic time for some sources."""
+
+STEPS_MAX: Final = 50_000
+"""For all scripts of one update."""
+
+TOO_LONG: Final = (
+    "UNSUPPORTED the script takes too long, and had no effect;"
+    " it may run a million instructions or 2,000 commands"
+)
+
+_SOURCES_BYTES_MAX: Final = 2**20
+_COMMAND_STEPS: Final = 16
+_COPIED_BYTES_PER_STEP: Final = 1024
+_ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
+
+Call: TypeAlias = Callable[[Words], Reply]
+"""`redis.call`. A script can handle a `Failure` that is returned, but not one that is raised."""
+
+
+class Interpreter(Protocol):
+    """Runs Lua."""
+
+    def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
+        """The encoded reply of a script. `seed` is for `math.random`.
+
+        Raises:
+            Failure: it has ended with an error, or `work` has reached `STEPS_MAX`.
+        """
+
+
+def sha_of(source: bytes) -> bytes:
+    """The name of a script."""
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+def require_few_scripts(operations: Iterable[Operation]) -> None:
+    """Raise `BadRequest` if an update is too large. A short EVALSHA brings a long source."""
+    if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
+        raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
+
+
+def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Steps) -> Result:
+    """Apply a script. One that ends with an error has changed nothing."""
+    caller = _Caller(script, draft, work)
+    seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
+    try:
+        reply = interpreter.run(script, caller.call, seed, work)
+    except Failure as failure:
+        if caller.undo is not None:
+            caller.undo()
+        return Result(0, b"".join(next(encode(failure, script.protocol))))
+    finally:
+        draft.claims_texts = False
+    return Result(int(caller.has_decided), reply)
+
+
+class _Caller:
+    """A script as the sender of commands."""
+
+    def __init__(self, script: Script, draft: Draft, pace: Steps) -> None:
+        self.pace = pace
+        self.has_decided = False
+        self.undo: Callable[[], None] | None = None
+        self._script = script
+        self._draft = draft
+        self._only_counts = True
+
+    def key(self, name: bytes) -> Key:
+        if name not in self._script.keys[:1]:
+            raise _Fatal(
+                f"UNSUPPORTED a script can use only the one key that it is given in KEYS, and not"
+                f" '{quoted(name)}', since keys are on different nodes"
+            )
+        return Key(b"", b"", name)
+
+    def now_ms(self) -> int:
+        return self._draft.now_ms
+
+    def call(self, words: Words) -> Reply:
+        self.pace.steps += _COMMAND_STEPS
+        if (row := _ROWS.get(words[0].lower())) is None:
+            raise unsupported(
+                f"a script cannot call '{quoted(words[0])}', but only TIME and this store's"
+                " commands on one key"
+            )
+        assert row.plan is not None
+        try:
+            row.require_arity(words)
+        except Failure:
+            return Failure("ERR Wrong number of args calling Redis command from script")
+        self._require_grants(row, words)
+        try:
+            plan = row.plan(self, words)
+        except _Fatal:
+            raise
+        except Failure as failure:
+            return failure.with_traceback(None)
+        return plan.render([self._apply(operation) for _, operation in plan.steps])
+
+    def _require_grants(self, row: Row[Caller], words: Words) -> None:
+        for permission in row.needs_for(words):
+            if self._script.is_read_only and permission is not Permission.GET:
+                raise Failure("ERR Write commands are not allowed from read-only scripts.")
+            if permission not in self._script.granted:
+                raise Failure(
+                    f"NOPERM Permission denied: the script calls {row.name.upper()}, and its user"
+                    f" does not have '{permission}' on this database"
+                )
+
+    def _apply(self, operation: Operation) -> Outcome:
+        draft = self._draft
+        if draft.content is not None:
+            self.pace.steps += 1 + len(draft.content.root.text) // _COPIED_BYTES_PER_STEP
+        if self.pace.steps > STEPS_MAX:
+            raise Failure(TOO_LONG)
+        self._only_counts &= type(operation) in (Increment, Touch)
+        may_decide = draft.claims_texts and not self._only_counts
+        outcome: Outcome = Seen(draft.content, draft.now_ms)
+        if type(operation) is not Look:
+            self.undo = self.undo or draft.saved(self.pace)
+            was_changed, draft.is_changed = draft.is_changed, False
+            outcome = draft.apply(operation)
+            self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
+            draft.is_changed |= was_changed
+        draft.claims_texts = True
+        return outcome
+
+
+class _Fatal(Failure):
+    """Ends the script."""

@@ -1,0 +1,50 @@
+"""Runs scripts on this node, but only so many in one turn of the loop that the node stays alive."""
+
+import asyncio
+from typing import Final
+
+from dynamo.core.commands.scripts import STEPS_MAX, run_script
+from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.operations import Result, Script
+from dynamo.core.steps import Steps
+from dynamo.errors import Overloaded
+from dynamo.lua.sandbox import Sandbox
+
+TURN_STEPS_MAX: Final = 2 * STEPS_MAX
+"""Two scripts that loop forever, or about 2,000 usual ones."""
+
+
+class Scripting:
+    """The node's interpreter. It raises `Overloaded` if other scripts have used up this turn."""
+
+    def __init__(self) -> None:
+        self._sandbox = Sandbox()
+        self._turn_steps = 0
+
+    def compile(self, source: bytes) -> None:
+        """Raise a `Failure` unless this is a script that can be run."""
+        self._require_time(work := Steps())
+        try:
+            self._sandbox.compile(source, work)
+        finally:
+            self._count(work.steps)
+
+    def run(self, script: Script, draft: Draft, work: Steps) -> Result:
+        """Apply a script. `work` is that of all scripts of its update."""
+        self._require_time(work)
+        before = work.steps
+        result = run_script(self._sandbox, script, draft, work)
+        self._count(work.steps - before)
+        return result
+
+    def _require_time(self, own: Steps) -> None:
+        if self._turn_steps >= TURN_STEPS_MAX and not own.steps:
+            raise Overloaded("this node is busy with long scripts")
+
+    def _count(self, steps: int) -> None:
+        if not self._turn_steps:
+            asyncio.get_running_loop().call_soon(self._begin_turn)
+        self._turn_steps += 1 + steps
+
+    def _begin_turn(self) -> None:
+        self._turn_steps = 0

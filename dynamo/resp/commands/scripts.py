@@ -1,0 +1,93 @@
+"""EVAL and its relatives. `core/commands/scripts.py` says what a script does to its key."""
+
+from collections.abc import Awaitable, Sequence
+from typing import Final
+
+from dynamo.core.commands.command import SYNTAX, Plan, Words, integer
+from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
+from dynamo.core.datatypes.operations import Outcome, Result, Script
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import Overloaded
+from dynamo.resp.commands.command import TIMEOUT_S, Client
+from dynamo.resp.failures import reply_to
+
+_OF_COMMANDS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
+
+
+def evaluate(client: Client, words: Words) -> Plan:
+    """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
+    scripts, name = client.api.scripts, words[0].lower()
+    scripts.require_usable()
+    count = integer(words[2])
+    if count > len(words) - 3:
+        raise Failure("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise Failure("ERR Number of keys can't be negative")
+    sha = words[1].lower() if b"sha" in name else scripts.remember(words[1])
+    if (source := scripts.cached(sha)) is None:
+        raise Failure("NOSCRIPT No matching script. Please use EVAL.")
+    keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
+    if len(set(keys)) > 1:
+        raise unsupported(
+            "a script can have only one key, since keys are on different nodes; use one hash"
+        )
+    granted = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
+    script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
+    if keys:
+        return Plan([(client.key(keys[0]), script)], _reply)
+    return Plan((), lambda _: _without_key(client, script))
+
+
+def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+    """What EVALSHA waits for: the check of its login, and then a script that is not at hand."""
+    scripts, sha = client.api.scripts, words[1].lower()
+
+    async def fetch() -> None:
+        if check is not None:
+            await check
+        scripts.require_usable()
+        await scripts.fetch([sha], TIMEOUT_S / 4)
+
+    return fetch() if scripts.cached(sha) is None else check
+
+
+async def load(client: Client, words: Words) -> Reply:
+    """SCRIPT LOAD script."""
+    scripts = client.api.scripts
+    scripts.require_usable()
+    await scripts.store(words[2], TIMEOUT_S)
+    return scripts.remember(words[2])
+
+
+async def exists(client: Client, words: Words) -> Reply:
+    """SCRIPT EXISTS sha [sha ...]."""
+    scripts, shas = client.api.scripts, [word.lower() for word in words[2:]]
+    scripts.require_usable()
+    await scripts.fetch(shas, TIMEOUT_S)
+    return [scripts.cached(sha) is not None for sha in shas]
+
+
+async def flush(client: Client, words: Words) -> Reply:
+    """SCRIPT FLUSH [ASYNC | SYNC]."""
+    if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
+        raise Failure(SYNTAX)
+    client.api.scripts.require_usable()
+    await client.api.scripts.flush(TIMEOUT_S)
+    return OK
+
+
+def kill(_: Client, __: Words) -> Plan:
+    """SCRIPT KILL. A script ends by itself before its node reads another command."""
+    raise Failure("NOTBUSY No scripts in execution right now.")
+
+
+def _reply(outcomes: Sequence[Outcome]) -> Reply:
+    assert isinstance(outcomes[0], Result), "a script is an update"
+    return Encoded(outcomes[0].packed)
+
+
+def _without_key(client: Client, script: Script) -> Reply:
+    try:
+        return _reply([client.api.scripts.run_without_key(script, client.pace)])
+    except Overloaded as error:
+        return reply_to(error)

@@ -1,0 +1,143 @@
+"""No script crashes, stalls or leaves its sandbox, and none is seen by the next."""
+
+import gc
+import time
+
+import pytest
+
+from dynamo.core.commands.replies import Failure
+from dynamo.core.commands.scripts import STEPS_MAX
+from dynamo.core.datatypes.operations import Script
+from dynamo.core.steps import Steps
+from dynamo.lua.sandbox import BYTES_MAX, Sandbox
+
+SANDBOX = Sandbox()  # one for all tests, as a node has one for all users
+LONG = "local s = string.rep('%s', 1.5e6) "
+
+
+def run(source, call=lambda words: list(words), work=None):
+    try:
+        return SANDBOX.run(Script(source.encode(), (), (), ()), call, 1, work or Steps())
+    except Failure as failure:
+        return str(failure)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(function() while true do end end, function() while true do end end) return 1",
+        "local function f() pcall(f) pcall(f) end f()",
+        "local function f() return f() end f()",
+        "while true do redis.pcall('get') end",
+        "local t = {} for i = 1, 7000 do t[i] = 1 end while true do table.insert(t, 1, 1) end",
+        "table.insert({}, -2^31, 1)",
+        "local t = {1, 2, 3, 4} for i = 30, 0, -1 do t[2^i] = 1 t[2^i + 1] = 1 end"
+        " while true do table.remove(t, 1) end",
+        LONG % "a" + "while true do local t = s .. 'x' end",
+        LONG % "1" + "while true do local n = s + 1 end",
+        LONG % "\\0" + "local t = {} for i = 1, 999 do t[i] = s end table.sort(t)",
+        LONG % "a" + "return s:find(s:sub(1e6) .. 'b', 1, true)",
+        "local t = {} for i = 1, 50 do t = {t, t} end return t",
+        "local t = {} for i = 1, 50 do t = {t, t} end return cjson.encode(t)",
+    ],
+)
+def test_endless_work_is_ended_soon_and_counted(source):
+    began_s, work = time.process_time(), Steps()
+    work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
+    assert "takes too long" in run(source, work=work)
+    assert time.process_time() - began_s < 1
+    assert work.steps >= STEPS_MAX or "find" in source
+    assert run("return 1") == b":1\r\n"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "local s = 'x' while true do s = s .. s end",
+        "local s = 'x' while true do pcall(function() s = s .. s end) end",
+        "return string.rep('x', 2^40)",
+        LONG % "a" + "return {s, s, s}",
+        LONG % "a" + "return redis.pcall(s, s, s)",
+        LONG % "a" + "local t, u = s .. 1, s .. 2 redis.pcall('get')",
+    ],
+)
+def test_memory_is_bounded_and_the_next_script_has_all_of_it(source):
+    assert f"has {BYTES_MAX} bytes" in run(source)
+    assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
+
+
+def test_a_reply_that_is_too_large_for_a_script_ends_it():
+    assert f"has {BYTES_MAX} bytes" in run("pcall(redis.call, 1)", lambda _: [b"x" * 2**20] * 5)
+
+
+@pytest.mark.parametrize(
+    ("source", "said"),
+    [
+        ("return ('a'):rep(3e5):match(('a?'):rep(3e5))", "no patterns"),
+        ("return string.find('a', '.-.-b')", "no patterns"),
+        ("return pcall(string.gsub, 'a', 'a', 'b')", "no patterns"),
+        ("return unpack({}, 0, 2^31 - 1)", "too many results"),
+        ("return unpack({}, -2^31, 2^31 - 1)", "too many results"),
+        ("local function f() return 1 + f() end f()", "stack overflow"),
+        ("local t = {} t[1] = t return t", "64 levels"),
+        ("return " + "(" * 300 + "1" + ")" * 300, "Error compiling"),
+        ("local function f(a, b, --[[ ) ]] c, -- '\n d, ...) return ... end", "3 other parameters"),
+        ("\x1bLuaQ", "no bytecode"),
+        ("return loadstring('return 1')", "no loadstring"),
+    ],
+)
+def test_what_would_crash_lua_is_refused(source, said):
+    assert said in run(source)
+
+
+def test_what_only_looks_dangerous_runs():
+    assert run("return string.rep('', 2^40)") == b"$0\r\n\r\n"
+    assert run("return #'function f(a, b, c, d, ...)'") == b":27\r\n"
+
+
+OUTSIDE = """os io python debug package require load loadfile dofile getfenv setfenv newproxy print
+    collectgarbage gcinfo module string.dump ('').dump getmetatable('').__index"""
+
+
+@pytest.mark.parametrize("name", OUTSIDE.split())
+def test_nothing_outside_can_be_reached(name):
+    reply = run(f"return type({name})")
+    assert reply == b"$3\r\nnil\r\n" or reply.startswith("ERR user_script:1:")
+
+
+@pytest.mark.parametrize("table", ["_G", "string", "table", "math", "redis", "cjson", "cjson.null"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "T.left = 1",
+        "rawset(T, 'left', 1)",
+        "table.insert(T, 1)",
+        "setmetatable(T, {})",
+        "getmetatable(T).__index.left = 1",
+    ],
+)
+def test_a_script_leaves_nothing_for_the_next(table, change):
+    assert run(f"local T = {table} {change}").startswith("ERR")
+
+
+def test_the_arguments_and_the_seed_are_new_for_each_script():
+    first = run("ARGV[1] = 'secret' local n = math.random(1e9) math.randomseed(7) return n")
+    assert run("return ARGV[1] or math.random(1e9)") == first
+
+
+def test_an_error_of_python_is_not_shown_to_the_script():
+    with pytest.raises(ZeroDivisionError):
+        run("return pcall(redis.pcall, 'get')", lambda _: 1 / 0)
+
+
+def test_many_scripts_need_no_more_memory_than_few():
+    gc.disable()  # a runtime that is discarded must be freed at once
+    try:
+        for number in range(400):
+            run(f"return '{number:09999}'")
+        runtimes = [one for one in gc.get_objects() if type(one) is type(SANDBOX._runtime)]
+        assert sum(one.get_memory_used() for one in runtimes) < BYTES_MAX
+    finally:
+        gc.enable()

@@ -1,0 +1,129 @@
+"""EVAL and SCRIPT at one node. `tests/conformance` compares their replies with those of Redis."""
+
+import hashlib
+
+import pytest
+
+from dynamo.api import scripts
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import Grant, Permission
+from dynamo.errors import LevelTooLow
+from tests.unit.resp.talk import door
+
+COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"
+ENDLESS = "while true do end"
+
+
+def sha(source):
+    return hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
+
+
+def restart(at):
+    """The node forgets its cache, and is as any other node."""
+    at.api.scripts = scripts.Scripts(at.node, at.api.databases)
+
+
+async def test_a_loaded_script_is_found_in_the_cluster_until_it_is_flushed():
+    run = ("EVALSHA", sha(COUNT).upper(), 1, "k", 2)
+    async with door() as at:
+        assert (await at.talk.ask(*run)).code == "NOSCRIPT"
+        assert await at.talk.ask("SCRIPT", "LOAD", COUNT) == sha(COUNT).encode()
+        restart(at)
+        assert await at.talk.pipeline(("SET", "k", 5), run, ("GET", "k")) == ["OK", 7, b"7"]
+        restart(at)
+        assert (await at.talk.pipeline(("MULTI",), run, ("EXEC",)))[-1] == [9]
+        restart(at)
+        assert await at.talk.ask("SCRIPT", "EXISTS", sha(COUNT), sha(""), "x") == [1, 0, 0]
+        assert await at.talk.pipeline(("DBSIZE",), ("SCRIPT", "FLUSH")) == [1, "OK"]
+        assert (await at.talk.ask(*run)).code == "NOSCRIPT"
+
+
+async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(monkeypatch):
+    monkeypatch.setattr(scripts, "HASHES", 1)
+    monkeypatch.setattr(scripts, "CACHE_BYTES_MAX", scripts.HASH_BYTES_MAX)
+    sources = [f"return {number}".ljust(30_000) for number in range(6)]
+    async with door() as at:
+        for source in sources:
+            await at.talk.ask("SCRIPT", "LOAD", source)
+        assert await at.talk.ask("SCRIPT", "EXISTS", *map(sha, sources)) == [0, 0, 1, 1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("rest", "code"),
+    [
+        ("redis.pcall('set', 'other', 1)", "UNSUPPORTED"),
+        ("pcall(redis.call, 'mset', KEYS[1], 1, 'other', 1)", "UNSUPPORTED"),
+        ("redis.pcall('publish', 'channel', 1)", "UNSUPPORTED"),
+        ("redis.pcall('keys', '*')", "UNSUPPORTED"),
+        ("redis.call('append', KEYS[1], ('x'):rep(1e6)) " * 40, "UNSUPPORTED"),
+        (ENDLESS, "UNSUPPORTED"),
+        ("redis.call('sadd', KEYS[1], 1)", "WRONGTYPE"),
+        ("redis.call('del', KEYS[1]) error('no')", "ERR"),
+    ],
+    ids=lambda text: text[:30],
+)
+async def test_a_script_that_fails_has_no_effect_but_the_rest_of_its_multi_has(rest, code):
+    source = f"redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 99) {rest}"
+    commands = [("SET", "k", 1), ("EVAL", source, 1, "k"), ("INCR", "k")]
+    async with door() as at:
+        *_, (_, failed, number) = await at.talk.pipeline(("MULTI",), *commands, ("EXEC",))
+        assert (failed.code, number) == (code, 2)
+        assert await at.talk.pipeline(("TTL", "k"), ("EXISTS", "other")) == [-1, 0]
+
+
+async def test_a_script_has_one_key_or_none():
+    async with door() as at:
+        assert await at.talk.ask("EVAL", COUNT, 2, "k", "k", 1) == 1
+        assert await at.talk.ask("EVAL", "return #redis.call('time')", 0) == 2
+        refused = await at.talk.pipeline(
+            ("EVAL", COUNT, 2, "k", "other", 1),
+            ("EVAL", "return redis.call('incr', 'k')", 0),
+            ("EVAL", COUNT.ljust(2**15 + 1), 1, "k", 1),
+            ("SCRIPT", "LOAD", COUNT.ljust(2**15 + 1)),
+        )
+        assert {reply.code for reply in refused} == {"UNSUPPORTED"}
+        assert await at.talk.ask("GET", "k") == b"1"
+
+
+async def test_a_script_may_do_only_what_its_user_may():
+    async with door(logins="required") as at:
+        grants = [Grant(one, "redis", "0") for one in (Permission.SCRIPT, Permission.PUT)]
+        grants.append(Grant(Permission.GET, "redis", "1"))
+        made = await at.api.users.create("web", UserChange(grant=grants))
+        await at.talk.ask("AUTH", "web", made.password)
+
+        def call(*words, name="EVAL"):
+            return at.talk.ask(name, "return redis.pcall(unpack(ARGV))", 1, "k", *words)
+
+        assert await call("set", "k", 1) == "OK"
+        for words in (("get", "k"), ("set", "k", 2, "get"), ("incr", "k"), ("del", "k")):
+            assert (await call(*words)).code == "NOPERM"
+        assert "read-only" in await call("set", "k", 3, name="EVAL_RO")
+        await at.talk.ask("AUTH", "local-admin", "of this start")
+        assert await call("get", "k", name="EVAL_RO") == b"1"
+
+
+async def test_at_level_2_scripts_and_their_grant_are_refused():
+    async with door() as at:
+        at.node.view.level = 2
+        for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):
+            assert "UNSUPPORTED a script needs level 3" in await at.talk.ask(*words)
+        with pytest.raises(LevelTooLow):
+            await at.api.users.create("web", UserChange(grant=[Grant(Permission.SCRIPT)]))
+
+
+async def test_many_long_scripts_at_once_do_not_hold_the_node():
+    async with door() as at:
+        replies = await at.talk.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
+        assert {reply.code for reply in replies} == {"UNSUPPORTED", "TRYAGAIN"}
+        assert sum(reply.code == "UNSUPPORTED" for reply in replies) < 10
+        assert await at.talk.ask("EVAL", COUNT, 1, "k", 1) == 1
+
+
+async def test_a_multi_cannot_multiply_a_long_script():
+    source = COUNT.ljust(30_000)
+    async with door() as at:
+        await at.talk.ask("SCRIPT", "LOAD", source)
+        runs = [("EVALSHA", sha(source), 1, "k", 1)] * 40
+        assert (await at.talk.pipeline(("MULTI",), *runs, ("EXEC",)))[-1].code == "UNSUPPORTED"
+        assert await at.talk.ask("GET", "k") is None
