@@ -46,6 +46,8 @@ def _print_redis_ports(cluster: LocalCluster, configs: list[NodeConfig], console
         console.print(
             f"Redis clients connect to port {', '.join(ports)}: {cli} -p {ports[0]} set k hello"
         )
+        name = next(iter(cluster.nodes.values())).settings.cluster.name
+        console.print(f"For failover, give them these ports as Sentinels of the master {name}.")
     for config in configs:
         if not config.redis_port:
             port = config.http_port + REDIS_PORT_OFFSET

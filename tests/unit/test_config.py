@@ -82,6 +82,13 @@ def test_a_wildcard_host_requires_advertise_host(setting: str, host: str) -> Non
     node(**{setting: host}, advertise_host="10.0.0.1")
 
 
+def test_an_advertised_redis_address_needs_a_port_and_a_host_that_can_be_dialled() -> None:
+    with pytest.raises(ConfigError, match="redis_port is not set"):
+        node(redis_advertise_port=7000)
+    with pytest.raises(ConfigError, match="redis_advertise_host"):
+        node(redis_port=6379, redis_advertise_host="0.0.0.0")
+
+
 def test_the_advertised_host_counts_for_nodes_and_clients() -> None:
     config = node(rpc_host="0.0.0.0", http_host="127.0.0.1", advertise_host="10.0.0.1")
     assert config.rpc_address == Address("0.0.0.0", 9098)

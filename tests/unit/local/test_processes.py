@@ -29,6 +29,12 @@ def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
     assert (third.http_port, third.rpc_port, third.redis_port) == (8100, 9100, 6381)
 
 
+def test_each_process_advertises_a_redis_port_of_its_own():
+    mapped = replace(ONE, redis_advertise_host="db.example", redis_advertise_port=7000)
+    assert configs_of(mapped, 2)[1].advertised_redis == Address("db.example", 7001)
+    assert configs_of(ONE, 2)[1].advertised_redis == Address("127.0.0.1", 6380)
+
+
 def test_without_seeds_the_processes_found_one_cluster():
     for config in configs_of(ONE, 2):
         assert [seed.node_id for seed in config.seeds] == ["db", "db-2"]
