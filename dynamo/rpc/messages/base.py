@@ -110,7 +110,7 @@ def request(
     *,
     fence: Fence,
     is_write: bool,
-    awaits: Awaits = Awaits.NOTHING,
+    awaits: Awaits,
     level: int = 1,
     or_else: type[Reply] | None = None,
 ) -> Callable[[type[_Request]], type[_Request]]:

@@ -68,7 +68,7 @@ class RowsPage(Reply):
     until: bytes
 
 
-@request(58, fence=Fence.ALL, is_write=False, level=3)
+@request(58, fence=Fence.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
 class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.
 
