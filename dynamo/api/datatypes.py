@@ -19,6 +19,7 @@ from dynamo.core.datatypes.operations import (
     Result,
     SetText,
     Update,
+    feature_of_level_3,
     touch_from_now,
 )
 from dynamo.core.ids import Key, encode_key
@@ -98,6 +99,9 @@ class Datatypes:
         self._node.view.require_level(2, "a data type")
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
+        for operation in update.operations if self._node.view.level < 3 else ():
+            if feature := feature_of_level_3(operation):
+                self._node.view.require_level(3, feature)
         read, write = _quorums(self._properties(key.bucket_type, key.bucket), asked)
         overwrites = all(map(_only_overwrites, update.operations, repeat(self._node.view.level)))
         is_ordered = not (overwrites and reads_all_writes(read, write))

@@ -11,7 +11,15 @@ from typing import Any, Final
 
 from lupa import lua51
 
-from dynamo.core.commands.replies import Failure, Members, Reply, Status, unsupported
+from dynamo.core.commands.replies import (
+    Failure,
+    Members,
+    Reply,
+    Scored,
+    Status,
+    float_text,
+    unsupported,
+)
 from dynamo.core.commands.scripts import STEPS_MAX, TOO_LONG, Call, sha_of
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.steps import Steps
@@ -141,6 +149,10 @@ class Sandbox:
                 return table({b"ok": text})
             case Failure():
                 return table({b"err": _bytes(reply)})
+            case float():
+                return self._converted(float_text(reply))
+            case Scored(pairs):
+                reply = [one for pair in pairs for one in pair]
             case Members(members):
                 reply = members
             case Mapping():

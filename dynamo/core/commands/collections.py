@@ -7,6 +7,7 @@ from dynamo.core.commands.command import (
     Plan,
     Planner,
     Words,
+    count_to_pop,
     if_present,
     integer,
     number_of,
@@ -15,9 +16,9 @@ from dynamo.core.commands.command import (
     reading,
 )
 from dynamo.core.commands.keys import cursor_of, scan_options
-from dynamo.core.commands.replies import OK, Failure, Members, Reply
+from dynamo.core.commands.replies import OK, Failure, Members, Reply, float_text
 from dynamo.core.datatypes.content import Kind, Node
-from dynamo.core.datatypes.operations import Add, Assign, Increment, Outcome, Refusal, Remove
+from dynamo.core.datatypes.operations import Add, Assign, Increment, Outcome, Pop, Refusal, Remove
 
 
 def _field(node: Node, name: bytes) -> bytes | None:
@@ -76,13 +77,23 @@ def sadd(caller: Caller, words: Words) -> Plan:
     return on_key(caller, words[1], Add(Kind.SET, tuple(words[2:])), number_of)
 
 
+def spop(caller: Caller, words: Words) -> Plan:
+    """SPOP key [count]."""
+
+    def render(outcome: Outcome) -> Reply:
+        names = [] if (found := outcome.found) is None else sorted(found.root.children)
+        return Members(names) if len(words) > 2 else next(iter(names), None)
+
+    return on_key(caller, words[1], Pop(Kind.SET, count_to_pop(words)), render)
+
+
 def remove(kind: Kind) -> Planner:
-    """HDEL key field [field ...], and SREM key member [member ...]."""
+    """HDEL key field [field ...], SREM and ZREM."""
     return lambda caller, words: on_key(caller, words[1], Remove(kind, tuple(words[2:])), number_of)
 
 
 def scan(kind: Kind) -> Planner:
-    """HSCAN key cursor [MATCH pattern] [COUNT n], and SSCAN. The first page has everything."""
+    """HSCAN key cursor [MATCH pattern] [COUNT n], SSCAN and ZSCAN. One page has everything."""
 
     def plan(caller: Caller, words: Words) -> Plan:
         cursor_of(words[2])
@@ -98,6 +109,9 @@ def scan(kind: Kind) -> Planner:
                 return failure.with_traceback(None)
             if kind is Kind.SET:
                 return [b"0", names]
+            if kind is Kind.ZSET:
+                ranking = Node((), {name: node.children[name] for name in names}).ranking
+                return [b"0", [word for at, name in ranking for word in (name, float_text(at))]]
             return [b"0", [word for name in names for word in (name, node.children[name].text)]]
 
         return reading(kind, render)(caller, words)

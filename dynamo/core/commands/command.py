@@ -19,6 +19,7 @@ _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind o
 _REFUSALS: Final = {
     Refusal.WRONG_KIND: _WRONG_TYPE,
     Refusal.NOT_A_NUMBER: NOT_AN_INTEGER,
+    Refusal.NOT_A_SCORE: "ERR resulting score is not a number (NaN)",
     Refusal.OVERFLOW: "ERR increment or decrement would overflow",
 }
 
@@ -142,6 +143,15 @@ def integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
     if (number := parse_number(word)) is None:
         raise Failure(otherwise)
     return number
+
+
+def count_to_pop(words: Words) -> int:
+    """The optional count after the key of SPOP or ZPOPMIN."""
+    if len(words) > 3:
+        raise Failure(SYNTAX)
+    if (count := parse_number(words[2]) if len(words) == 3 else 1) is None or count < 0:
+        raise Failure("ERR value is out of range, must be positive")
+    return count
 
 
 def pairs(words: Words, start: int) -> dict[bytes, bytes]:

@@ -39,6 +39,13 @@ class Members:
 
 
 @dataclass(frozen=True, slots=True)
+class Scored:
+    """Members with their scores: an array of pairs in RESP3, and a flat one in RESP2."""
+
+    pairs: Sequence[tuple[bytes, float]]
+
+
+@dataclass(frozen=True, slots=True)
 class Lazy:
     """An array whose elements are rendered one at a time, while it is encoded."""
 
@@ -69,7 +76,7 @@ class Encoded:
 
 Reply: TypeAlias = (
     "bytes | int | Status | Failure | Prose | Members | Lazy | Push | Several | Sequence[Reply]"
-    " | Mapping[bytes, Reply] | Encoded | None"
+    " | float | Scored | Mapping[bytes, Reply] | Encoded | None"
 )
 
 OK: Final = Status(b"OK")
@@ -78,6 +85,11 @@ OK: Final = Status(b"OK")
 def unsupported(why: str) -> Failure:
     """The refusal of what Redis may run, and this store does not."""
     return Failure(f"UNSUPPORTED {why}")
+
+
+def float_text(number: float) -> bytes:
+    """A float as Redis 7.0 writes it. In RESP2 it is a string."""
+    return b"%.17g" % number
 
 
 def quoted(word: bytes) -> str:
@@ -135,6 +147,13 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
         case Members(members):
             pieces.append((b"~%d\r\n" if protocol == 3 else b"*%d\r\n") % len(members))
             return members
+        case float() if protocol == 3:
+            pieces.append(b",%b\r\n" % float_text(reply))
+        case float():
+            return _begin(float_text(reply), protocol, pieces)
+        case Scored(pairs):
+            pieces.append(b"*%d\r\n" % (len(pairs) if protocol == 3 else 2 * len(pairs)))
+            return pairs if protocol == 3 else chain.from_iterable(pairs)
         case Lazy(count, elements):
             pieces.append(b"*%d\r\n" % count)
             return elements

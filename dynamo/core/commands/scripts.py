@@ -21,6 +21,7 @@ from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsuppo
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import (
+    AddScores,
     Increment,
     Look,
     Operation,
@@ -152,17 +153,24 @@ class _Caller:
             self.pace.steps += 1 + len(draft.content.root.text) // _COPIED_BYTES_PER_STEP
         if self.pace.steps > STEPS_MAX:
             raise Failure(TOO_LONG)
-        self._only_counts &= type(operation) in (Increment, Touch)
+        self._only_counts &= _commutes(operation)
         may_decide = draft.claims_texts and not self._only_counts
         outcome: Outcome = Seen(draft.content, draft.now_ms)
         if type(operation) is not Look:
             self.undo = self.undo or draft.saved(self.pace)
             was_changed, draft.is_changed = draft.is_changed, False
-            outcome = draft.apply(operation)
+            ranked, outcome = draft.ranked, draft.apply(operation)
+            self.pace.steps += draft.ranked - ranked
             self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
             draft.is_changed |= was_changed
         draft.claims_texts = True
         return outcome
+
+
+def _commutes(operation: Operation) -> bool:
+    if type(operation) is AddScores:
+        return operation.increments and not (operation.only_if or operation.only_to)
+    return type(operation) in (Increment, Touch)
 
 
 class _Fatal(Failure):

@@ -17,8 +17,8 @@ from dynamo.core.commands.command import (
     reading,
 )
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
-from dynamo.core.commands.replies import OK, Failure, Reply
-from dynamo.core.datatypes.content import NUMBERS, Kind
+from dynamo.core.commands.replies import OK, Failure, Reply, unsupported
+from dynamo.core.datatypes.content import NUMBERS, Kind, Node
 from dynamo.core.datatypes.operations import LOOK, Append, Increment, Outcome, SetText, Take, Touch
 
 _SCALES: Final = {b"EX": EX, b"PX": PX, b"EXAT": EXAT, b"PXAT": PXAT}
@@ -105,6 +105,26 @@ def mset(caller: Caller, words: Words) -> Plan:
     """MSET key value [key value ...]."""
     steps = [(caller.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
     return Plan(steps, lambda _: OK)
+
+
+def msetnx(caller: Caller, words: Words) -> Plan:
+    """MSETNX key value."""
+    (name, text), *others = pairs(words, 1).items()
+    if others:
+        raise unsupported("MSETNX takes one key here: this store has no transactions across keys")
+    return on_key(caller, name, SetText(text, only_if="missing"), number_of)
+
+
+def getrange(caller: Caller, words: Words) -> Plan:
+    """GETRANGE key start end."""
+    start, end = integer(words[2]), integer(words[3])
+
+    def render(string: Node, _: Words) -> Reply:
+        text = string.text
+        first, last = (max(at + len(text), 0) if at < 0 else at for at in (start, end))
+        return b"" if end < start < 0 else text[first : last + 1]
+
+    return reading(Kind.STRING, render)(caller, words)
 
 
 def increment(sign: int) -> Planner:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.core.commands import collections, expiry, keys, strings
+from dynamo.core.commands import collections, expiry, keys, sorted_sets, strings
 from dynamo.core.commands.command import Caller, Row
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
 from dynamo.core.datatypes.content import Kind
@@ -23,6 +23,8 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("psetex", 4, _PUT, strings.setex(PX)),
     Row("setnx", 3, _PUT, strings.setnx),
     Row("mset", -3, _PUT, strings.mset),
+    Row("msetnx", -3, _PUT, strings.msetnx),
+    Row("getrange", 4, _GET, strings.getrange),
     Row("append", 3, _GET + _PUT, strings.append),
     Row("getset", 3, _GET + _PUT, strings.getset),
     Row("getex", -2, _GET + _PUT, strings.getex),
@@ -68,4 +70,27 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("smismember", -3, _GET, collections.smismember),
     Row("scard", 2, _GET, collections.scard),
     Row("sscan", -3, _GET, collections.scan(Kind.SET)),
+    Row("spop", -2, _GET + _PUT, collections.spop),
+    # sorted sets
+    Row("zadd", -4, _PUT, sorted_sets.zadd, reads_with=(b"INCR", 2)),
+    Row("zincrby", 4, _GET + _PUT, sorted_sets.zadd),
+    Row("zrem", -3, _PUT, collections.remove(Kind.ZSET)),
+    Row("zremrangebyrank", 4, _PUT, sorted_sets.zremrangebyrank),
+    Row("zremrangebyscore", 4, _PUT, sorted_sets.zremrangebyscore),
+    Row("zpopmin", -2, _GET + _PUT, sorted_sets.zpop(takes_highest=False)),
+    Row("zpopmax", -2, _GET + _PUT, sorted_sets.zpop(takes_highest=True)),
+    Row("zcard", 2, _GET, sorted_sets.zcard),
+    Row("zscore", 3, _GET, sorted_sets.zscore),
+    Row("zmscore", -3, _GET, sorted_sets.zmscore),
+    Row("zrank", 3, _GET, sorted_sets.zrank(is_reversed=False)),
+    Row("zrevrank", 3, _GET, sorted_sets.zrank(is_reversed=True)),
+    Row("zcount", 4, _GET, sorted_sets.zcount("score")),
+    Row("zlexcount", 4, _GET, sorted_sets.zcount("name")),
+    Row("zrange", -4, _GET, sorted_sets.zrange()),
+    Row("zrevrange", -4, _GET, sorted_sets.zrange("rank", is_reversed=True)),
+    Row("zrangebyscore", -4, _GET, sorted_sets.zrange("score", is_reversed=False)),
+    Row("zrevrangebyscore", -4, _GET, sorted_sets.zrange("score", is_reversed=True)),
+    Row("zrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=False)),
+    Row("zrevrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=True)),
+    Row("zscan", -3, _GET, collections.scan(Kind.ZSET)),
 )

@@ -1,6 +1,7 @@
 """A data type where an object is expected: under `/keys/`, in lists, in the console."""
 
 import json
+import math
 from dataclasses import replace
 
 import mmh3
@@ -60,8 +61,17 @@ def as_texts(value: Shown) -> object:
     """A value for `to_json`. Bytes that are no UTF-8 are shown as escapes."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
+    if isinstance(value, float):
+        return as_number(value)
     if isinstance(value, list):
         return [member.decode("utf-8", "backslashreplace") for member in value]
     if isinstance(value, dict):
         return {as_texts(name): as_texts(field) for name, field in value.items()}
     return value
+
+
+def as_number(score: float) -> float | str:
+    """A score for `to_json`. JSON has no infinite numbers, so those are "inf" and "-inf"."""
+    if math.isinf(score):
+        return str(score)
+    return int(score) if score.is_integer() and abs(score) <= 2**53 else score

@@ -6,6 +6,7 @@
     set, gset            a child for each member, with a `Mark` for each add
     flag                 one such member while it is enabled
     hash                 a child for each field, which is a string
+    zset                 a child for each member, with `Score`s and the `FloatRun`s of increments
     map                  a child for each field, whose name ends in its kind: `visits_counter`
     hll                  a `Sketch`
 
@@ -15,10 +16,11 @@ A node exists while it has an entry or a child. So an empty set, map or flag has
 import enum
 import math
 import re
+import sys
 from collections.abc import Iterator
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.ids import Actor
@@ -30,6 +32,7 @@ ENABLED = b""
 """The member of an enabled flag."""
 
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_Finite = Annotated[float, Meta(ge=-sys.float_info.max, le=sys.float_info.max)]
 
 
 class Kind(enum.StrEnum):
@@ -44,6 +47,8 @@ class Kind(enum.StrEnum):
     FLAG = "flag"
     STRING = "string"
     HASH = "hash"
+    ZSET = "zset"
+    """A sorted set. It needs level 3."""
     OBJECT = "object"
     """A plain object, which was written without operations."""
 
@@ -97,9 +102,27 @@ class Sketch(_Entry, frozen=True, tag=3):
     registers: bytes
 
 
-Entry: TypeAlias = Mark | Text | Claim | Run | Sketch
+class Score(_Entry, frozen=True, tag=5):
+    """An assigned score. Of concurrent ones the highest counts, or the lowest if all prefer it."""
 
-Shown: TypeAlias = "bytes | int | bool | list[bytes] | dict[bytes, Shown]"
+    score: float
+    prefers_lower: bool = False
+
+    def __post_init__(self) -> None:
+        if math.isnan(self.score):
+            raise ValueError("a score is a number")
+
+
+class FloatRun(_Entry, frozen=True, tag=6):
+    """As a `Run`, for a score. Its total is the exact sum of `parts`."""
+
+    changes: int
+    parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]  # 40 cover all exponents
+
+
+Entry: TypeAlias = Mark | Text | Claim | Run | Sketch | Score | FloatRun
+
+Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
 
 
 class Node(Struct, array_like=True, omit_defaults=True, gc=False):
@@ -127,6 +150,29 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
             return None
         return number + sum(entry.total for entry in self.entries if type(entry) is Run)
 
+    @property
+    def score(self) -> float:
+        """That of a member of a sorted set."""
+        if len(self.entries) == 1 and type(only := self.entries[0]) is Score:
+            return only.score
+        try:
+            return math.fsum(self.score_terms)
+        except OverflowError:
+            return sum(self.score_terms)
+
+    @property
+    def score_terms(self) -> list[float]:
+        """The assigned score that counts, and all increments."""
+        scores = [entry for entry in self.entries if type(entry) is Score]
+        best = min if all(one.prefers_lower for one in scores) else max
+        parts = (part for one in self.entries if type(one) is FloatRun for part in one.parts)
+        return [best([one.score for one in scores], default=0.0), *parts]
+
+    @property
+    def ranking(self) -> list[tuple[float, bytes]]:
+        """The scores and members of a sorted set, in order."""
+        return sorted([(member.score, name) for name, member in self.children.items()])
+
     def _assigned(self, otherwise: bytes) -> bytes:
         """Of several texts, the join puts first the one that is shown."""
         return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
@@ -139,12 +185,14 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
                 yield from child.below()
 
     def shown(self, kind: Kind) -> Shown:
-        """The value that clients see, with members and fields in the order of their bytes."""
+        """The value that clients see. Members and fields are in the order of rank or bytes."""
         match kind:
             case Kind.COUNTER:
                 return self.number or 0
             case Kind.SET | Kind.GSET:
                 return sorted(self.children)
+            case Kind.ZSET:
+                return {name: score for score, name in self.ranking}
             case Kind.FLAG:
                 return ENABLED in self.children
             case Kind.HLL:

@@ -5,22 +5,25 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import asdict, replace
 
-from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes import hyperloglog, sorted_sets
 from dynamo.core.datatypes.content import (
     NUMBERS,
     Claim,
     Content,
     Entry,
+    FloatRun,
     Kind,
     Mark,
     Naming,
     Node,
     Run,
+    Score,
     Sketch,
     Text,
 )
 from dynamo.core.datatypes.operations import (
     Add,
+    AddScores,
     Append,
     Assign,
     Confirm,
@@ -31,13 +34,16 @@ from dynamo.core.datatypes.operations import (
     Observe,
     Operation,
     Path,
+    Pop,
     Refusal,
     Remove,
     Restore,
     Result,
+    Scores,
     SetText,
     Take,
     Touch,
+    Trim,
 )
 from dynamo.core.datatypes.trees import has_removed, is_pending
 from dynamo.core.datatypes.versions import pack, unpack_content
@@ -63,6 +69,7 @@ class Draft:
         is_changed: whether there is anything to store.
         has_claims: whether it has made a `Claim`.
         claims_texts: each text is a claim, because it depends on what a script has read.
+        ranked: how many members its operations have compared by their scores, or drawn from.
     """
 
     def __init__(
@@ -87,6 +94,7 @@ class Draft:
         self.content = content
         self.expired = expired
         self.is_changed = self.has_claims = self.claims_texts = False
+        self.ranked = 0
         self._level = level
         self._dot = dot
         self._now_ms = now_ms
@@ -145,6 +153,12 @@ class Draft:
                 return Result(self._assign(operation))
             case Remove():
                 return Result(self._remove(operation))
+            case AddScores():
+                return self._add_scores(operation)
+            case Trim():
+                return Result(self._trim(operation))
+            case Pop():
+                return self._pop(operation)
             case Append(text):
                 whole = self._find(Kind.STRING).text + text
                 self._make(Kind.STRING).entries = (self._text(whole, self._find(Kind.STRING)),)
@@ -204,6 +218,8 @@ class Draft:
         entries: tuple[Entry, ...] = ()
         if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
             entries = (Sketch(*self._dot, hyperloglog.union(sketches)),)
+        elif any(isinstance(entry, Score | FloatRun) for entry in node.entries):
+            entries = (Score(*self._dot, node.score),)
         elif any(type(entry) is not Mark for entry in node.entries):
             entries = (self._text(node.text, Node()),)
         elif node.entries:
@@ -271,9 +287,12 @@ class Draft:
         number = node.number
         if number is None:
             raise _Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
-        runs = (one for one in node.entries if type(one) is Run and one.actor == self._dot.actor)
-        run = next(runs, None) or Run(*self._dot, 0, 0)
-        if number + by not in NUMBERS or run.total + by not in NUMBERS:
+        # A run can span twice the range of a value, so a full one is followed by a new one.
+        runs = [one for one in node.entries if type(one) is Run and one.actor == self._dot.actor]
+        if all(one.counter != self._dot.counter for one in runs):
+            runs.append(Run(*self._dot, 0, 0))
+        run = next((one for one in runs if one.total + by in NUMBERS), None)
+        if number + by not in NUMBERS or run is None:
             raise _Refused(Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits")
         others = [entry for entry in node.entries if entry is not run]
         longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
@@ -339,6 +358,37 @@ class Draft:
                 self.is_changed = True
                 if self._context is None or not _spare(node.children[name], self._context):
                     del node.children[name]
+
+    # -- sorted sets, and pops -------------------------------------------------------------------
+
+    def _add_scores(self, adding: AddScores) -> Result:
+        new, result = sorted_sets.with_scores(self._find(Kind.ZSET).children, adding, self._dot)
+        if not adding.increments:  # an old score would be concurrent if its life is extended
+            self._remove_expired(lambda _: new)
+        self._put(Kind.ZSET, (), new)
+        return result
+
+    def _trim(self, trim: Trim) -> int:
+        names = sorted_sets.within(self._ranked(self._find(Kind.ZSET)), trim.span)
+        if isinstance(span := trim.span, Scores):
+            self._remove_expired(lambda root: sorted_sets.within(self._ranked(root), span))
+        return self._remove(Remove(Kind.ZSET, tuple(names)))
+
+    def _pop(self, pop: Pop) -> Result:
+        root = self._ranked(self._find(pop.kind))
+        names = sorted_sets.to_pop(root, pop, self._dot)
+        packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
+        return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
+
+    def _remove_expired(self, names_in: Callable[[Node], Iterable[bytes]]) -> None:
+        for life in self.expired:
+            if life.kind is Kind.ZSET:
+                self._remove_from(life.root, (), names_in(life.root))
+        self.expired = [life for life in self.expired if life.root.exists]
+
+    def _ranked(self, root: Node) -> Node:
+        self.ranked += len(root.children)
+        return root
 
     # -- nodes -----------------------------------------------------------------------------------
 

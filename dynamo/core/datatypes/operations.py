@@ -6,7 +6,7 @@ missing is made, and a key or field of which nothing is left is gone, unless `Ke
 """
 
 import enum
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct
 
@@ -19,6 +19,8 @@ DEPTH_MAX = 32
 """The deepest nesting of maps."""
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
+
+_T = TypeVar("_T")
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
@@ -130,6 +132,65 @@ class Remove(_Operation, frozen=True):
     must_exist: bool = False
 
 
+class AddScores(_Operation, frozen=True):
+    """Gives members of a sorted set their scores, one by one. Result: how many are new.
+
+    Attributes:
+        only_if: a member must be missing, or present. Of clients that find one missing, one wins.
+        only_to: the score of a member that is present may move only this way.
+        increments: the scores are added, and the result has the changed members in `found`.
+        counts_changed: the result also counts the members that get another score.
+    """
+
+    scores: tuple[tuple[bytes, float], ...]
+    only_if: Literal["missing", "present"] | None = None
+    only_to: Literal["higher", "lower"] | None = None
+    increments: bool = False
+    counts_changed: bool = False
+
+
+class Ranks(Struct, frozen=True, array_like=True, tag=True):
+    """The places from `first` to `last`, with both. The lowest is 0, and the highest also -1."""
+
+    first: int
+    last: int
+
+    def of(self, ranking: list[_T]) -> list[_T]:
+        """What is at these places."""
+        return ranking[self.first : self.last + 1 or None]
+
+
+class Scores(Struct, frozen=True, array_like=True, tag=True):
+    """The scores between two ends."""
+
+    low: float
+    high: float
+    has_low: bool = True
+    has_high: bool = True
+
+    def has(self, score: float) -> bool:
+        """Whether a score is one of them."""
+        is_above = score >= self.low if self.has_low else score > self.low
+        return is_above and (score <= self.high if self.has_high else score < self.high)
+
+
+class Trim(_Operation, frozen=True):
+    """Removes a span of a sorted set. Result: how many members."""
+
+    span: Ranks | Scores
+
+
+class Pop(_Operation, frozen=True):
+    """Removes any members of a set, or the lowest of a sorted set. Result: how many, and `found`.
+
+    Of the clients that pop a member, one wins.
+    """
+
+    kind: Kind
+    count: Annotated[int, Meta(ge=0)]
+    takes_highest: bool = False
+
+
 class Keep(_Operation, frozen=True):
     """Lets a set, map or flag exist even while it is empty."""
 
@@ -191,6 +252,9 @@ Operation: TypeAlias = (
     | Observe
     | Confirm
     | Script
+    | AddScores
+    | Trim
+    | Pop
 )
 
 
@@ -213,6 +277,7 @@ class Refusal(enum.Enum):
 
     WRONG_KIND = "wrong kind"
     NOT_A_NUMBER = "not a number"
+    NOT_A_SCORE = "not a score"
     OVERFLOW = "overflow"
     NOT_PRESENT = "not present"
 
@@ -267,4 +332,18 @@ def has_one_winner(operation: Operation) -> bool:
     match operation:
         case SetText(only_if="missing") | Take() | Assign(only_if_missing=True) | Script():
             return True
+        case AddScores(only_if="missing") | Pop():
+            return True
     return False
+
+
+def feature_of_level_3(operation: Operation) -> str | None:
+    """The name of what a client may ask only from level 3 on; None for any other operation."""
+    match operation:
+        case Pop(kind=Kind.SET):
+            return "SPOP"
+        case AddScores() | Trim() | Pop() | Remove(kind=Kind.ZSET):
+            return "a sorted set"
+        case Restore(content) if content.kind is Kind.ZSET:
+            return "a sorted set"
+    return None

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple, TypeGuard
 
 from dynamo.core.datatypes import hyperloglog
-from dynamo.core.datatypes.content import Claim, Entry, Naming, Node, Run, Sketch, Text
+from dynamo.core.datatypes.content import Claim, Entry, FloatRun, Naming, Node, Run, Sketch, Text
 from dynamo.core.siblings import Context
 
 _NOTHING = Node()
@@ -123,7 +123,11 @@ def _latest(copies: list[Entry]) -> Entry:
     if type(first) is Sketch:
         registers = [copy.registers for copy in copies if type(copy) is Sketch]
         return Sketch(first.actor, first.counter, hyperloglog.union(registers))
-    return max(copies, key=lambda copy: copy.changes if type(copy) is Run else not is_pending(copy))
+    return max(copies, key=_progress)
+
+
+def _progress(copy: Entry) -> int:
+    return copy.changes if isinstance(copy, Run | FloatRun) else not is_pending(copy)
 
 
 def _without_outranked_texts(

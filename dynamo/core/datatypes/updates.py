@@ -25,6 +25,7 @@ from dynamo.core.datatypes.operations import (
     Result,
     Script,
     Update,
+    feature_of_level_3,
     has_one_winner,
 )
 from dynamo.core.datatypes.versions import LIVES_MAX, Version, first_expiry_ms, to_value
@@ -39,6 +40,9 @@ MEMBERS_MAX = 10_000
 
 APPENDED_BYTES_MAX = 2**30
 """The lengths after each `Append` of an update, together: each copies the whole string."""
+
+RANKED_MAX = 2**19
+"""The members before each `Trim` and `Pop` of an update, together: each looks at all of them."""
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
@@ -113,6 +117,8 @@ def state_after_update(
     dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
     versions = versions_of(values)
     level = max([moment.level, *(one.level for one in versions)])  # others may know it first
+    if level < 3 and any(map(feature_of_level_3, update.operations)):
+        level = 3  # the node that was asked knows it
     expired = lives_of(versions, now_ms)
     old = expired.pop() if expired and moment.read_at_ms < expired[-1].end_ms else None
     # No operation has joined a plain object, so only those that replace any kind may drop it.
@@ -136,6 +142,8 @@ def state_after_update(
         copied_bytes += result.number if type(operation) is Append else 0
         if copied_bytes > max(APPENDED_BYTES_MAX, bytes_max):
             raise BadRequest("too many appends to a long string at once; join their texts")
+        if draft.ranked > RANKED_MAX:
+            raise BadRequest("too many pops or ranges of a large key at once; send fewer")
         has_won = has_won or (result.number > 0 and has_one_winner(operation))
         results.append(result)
     # A delete always leaves a tombstone, also of values of which nothing is shown.

@@ -92,7 +92,7 @@ COMMANDS: Final = (
 
 _REFUSED: Final = {
     "function fcall fcall_ro": "this store has no functions; use EVAL",
-    "watch unwatch msetnx renamenx smove": (
+    "watch unwatch renamenx smove": (
         "this store has no WATCH and no transactions across keys; use a script on one key"
     ),
     "lpush rpush lpushx rpushx lpop rpop blpop brpop lmove blmove rpoplpush brpoplpush lmpop blmpop"
@@ -105,8 +105,13 @@ _REFUSED: Final = {
     "ssubscribe sunsubscribe publish spublish pubsub": (
         "this store has no pub/sub and no keyspace notifications; use a message broker"
     ),
-    "zadd zrem zrange zrevrange zrangebyscore zremrangebyscore zscore zcard zcount zincrby zrank"
-    " zscan zpopmin bzpopmin": "this store has no sorted sets; use a hash or a set",
+    "bzpopmin bzpopmax bzmpop": "no command waits for a key here; poll with ZPOPMIN or ZPOPMAX",
+    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff zmpop": (
+        "this store has no transactions across keys; read each key with ZRANGE"
+    ),
+    "incrbyfloat hincrbyfloat": (
+        "counters are whole numbers here; count in a smaller unit, or use ZINCRBY"
+    ),
     "wait waitaof save bgsave bgrewriteaof": (
         "a write is acknowledged only when a quorum of its replicas has stored it"
     ),

@@ -35,6 +35,7 @@ WITH_KEYS = [
     if command.needs
     and Permission.SCRIPT not in command.needs
     and (command.plan or command.name == "rename")
+    and command.name not in ("spop", "msetnx")  # draws at random; takes only one key here
 ]
 
 

@@ -60,7 +60,7 @@ async def test_damaged_input_never_fails_inside(caplog):
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-@pytest.mark.parametrize("name", ["FCALL", "WATCH", "LPUSH", "XADD", "PUBLISH", "ZADD", "WAIT"])
+@pytest.mark.parametrize("name", ["FCALL", "WATCH", "LPUSH", "XADD", "PUBLISH", "BZPOPMIN", "WAIT"])
 async def test_what_the_store_cannot_do_is_refused_with_a_reason(name):
     async with door() as at:
         assert (await at.talk.ask(name, "k", 1)).startswith(f"UNSUPPORTED {name} is not ")
@@ -225,6 +225,14 @@ async def test_at_level_1_commands_with_keys_are_refused():
         at.node.view.level = 1
         assert "dynamo cluster upgrade" in await at.talk.ask("SET", "a", 1)
         assert await at.talk.ask("PING") == "PONG"
+
+
+async def test_at_level_2_sorted_sets_and_pops_are_refused():
+    async with door() as at:
+        at.node.view.level = 2
+        writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
+        assert all("needs level 3" in reply for reply in await at.talk.pipeline(*writes))
+        assert await at.talk.ask("EXISTS", "a") == 0
 
 
 async def test_a_node_that_has_not_joined_says_so():

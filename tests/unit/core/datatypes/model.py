@@ -10,20 +10,24 @@ Command `n` adds or assigns 4**n, so a number tells which commands it counts, an
 """
 
 import itertools
+import math
 from collections import defaultdict
 from typing import NamedTuple
 
 from dynamo.core.datatypes import join, updates
-from dynamo.core.datatypes.content import Kind, Mark, Run, Text
+from dynamo.core.datatypes.content import FloatRun, Kind, Mark, Run, Score, Text
 from dynamo.core.datatypes.operations import (
     Add,
+    AddScores,
     Assign,
     Confirm,
     Delete,
     Increment,
     Remove,
+    Scores,
     SetText,
     Touch,
+    Trim,
     Update,
 )
 from dynamo.core.siblings import EMPTY
@@ -39,6 +43,11 @@ MIXES = (
     ("add", "remove", "touch", "delete"),
     ("set", "delete", "touch", "increment", "add", "remove"),
     ("add in", "add in", "remove in", "increment in", "assign in", "remove field"),
+)
+SORTED_MIXES = (
+    ("add scored", "add scored", "remove scored", "delete"),
+    ("increment score",),
+    ("add scored", "increment score", "remove scored", "remove all scores", "touch"),
 )
 
 
@@ -68,6 +77,14 @@ def draw(rng, names, number, now_ms):
         "increment": (Increment(Kind.STRING, amount), (), False),
         "add": (Add(Kind.SET, (member,)), (member,), True),
         "remove": (Remove(Kind.SET, (member,)), (member,), True),
+        "add scored": (AddScores(((member, float(amount)),)), (member,), True),
+        "increment score": (
+            AddScores(((member, float(amount)),), increments=True),
+            (member,),
+            False,
+        ),
+        "remove scored": (Remove(Kind.ZSET, (member,)), (member,), True),
+        "remove all scores": (Trim(Scores(0, math.inf)), (), True),
         "add in": (Add(Kind.MAP, (member,), members), (*members, member), True),
         "remove in": (Remove(Kind.MAP, (member,), members), (*members, member), True),
         "increment in": (Increment(Kind.MAP, amount, counter), counter, False),
@@ -119,6 +136,8 @@ def commands_in(content, by_dot):
     entries = [entry for node in (content.root, *content.root.below()) for entry in node.entries]
     total = sum(entry.total for entry in entries if type(entry) is Run)
     total += sum(int(entry.text) for entry in entries if type(entry) is Text)
+    total += sum(int(entry.score) for entry in entries if type(entry) is Score)
+    total += sum(int(sum(entry.parts)) for entry in entries if type(entry) is FloatRun)
     digits = [total >> 2 * at & 3 for at in range(total.bit_length())]
     if max(digits, default=0) > 1:
         raise Broken("a command counts twice")
@@ -127,12 +146,12 @@ def commands_in(content, by_dot):
 
 
 class Loose:
-    def __init__(self, rng):
+    def __init__(self, rng, mixes=MIXES):
         self.rng, self.actors, self.now_ms = rng, itertools.count(1), 1000
         self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1500))) for _ in range(3)]
         for replica in self.replicas:
             replica.level = rng.choice((2, 3, 3))
-        self.names = rng.choice(MIXES)
+        self.names = rng.choice(mixes)
         self.flying, self.history, self.by_dot = [], [], {}
         self.removed_by = defaultdict(set)
 
@@ -207,8 +226,8 @@ class Loose:
                 raise Broken("an addition is lost")
 
 
-def loose(rng):
-    world = Loose(rng)
+def loose(rng, mixes=MIXES):
+    world = Loose(rng, mixes)
     for _ in range(STEPS):
         before = [replica.state for replica in world.replicas]
         world.step()
@@ -216,6 +235,10 @@ def loose(rng):
             if replica.state is not state:
                 world.judge(replica)
     world.judge_the_end()
+
+
+def loose_sorted(rng):
+    loose(rng, SORTED_MIXES)
 
 
 class SingleCopy:

@@ -13,7 +13,8 @@ from tests.unit.core.datatypes import model
 
 
 @pytest.mark.parametrize(
-    "world", [model.loose, model.strict, model.sliding, model.racing, model.claims]
+    "world",
+    [model.loose, model.loose_sorted, model.strict, model.sliding, model.racing, model.claims],
 )
 def test_no_rule_is_broken(world):
     for seed in range(sized(60, thorough=5000)):

@@ -1,0 +1,39 @@
+"""Floats in arguments, which Redis reads with C's `strtod`."""
+
+import math
+import re
+from typing import Final
+
+from dynamo.core.commands.replies import Failure
+from dynamo.core.datatypes.operations import Scores
+
+_FLOAT: Final = re.compile(
+    rb"[+-]?(?:inf|infinity"
+    rb"|(?P<digits>[0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[+-]?[0-9]++)?"
+    rb"|0x(?P<hex>[0-9a-f]++\.?[0-9a-f]*+|\.[0-9a-f]++)(?:p[+-]?[0-9]++)?)",
+    re.IGNORECASE,
+)
+
+
+def score(word: bytes) -> float:
+    """An argument as a float. One that is too large or too small for 64 bits is refused."""
+    if found := _FLOAT.fullmatch(word):
+        number, digits = _float(found), found["digits"] or found["hex"]
+        if digits is None or not (math.isinf(number) or (digits.strip(b"0.") and not number)):
+            return number
+    raise Failure("ERR value is not a valid float")
+
+
+def scores(low: bytes, high: bytes) -> Scores:
+    """Two arguments as the ends of a span. One that begins with `(` is not in it."""
+    ends = [_FLOAT.fullmatch((end.removeprefix(b"(") or b"0").lstrip()) for end in (low, high)]
+    if ends[0] is None or ends[1] is None:
+        raise Failure("ERR min or max is not a float")
+    return Scores(_float(ends[0]), _float(ends[1]), low[:1] != b"(", high[:1] != b"(")
+
+
+def _float(found: re.Match[bytes]) -> float:
+    try:
+        return float.fromhex(found[0].decode()) if found["hex"] else float(found[0])
+    except (OverflowError, ValueError):  # only the hexadecimal form raises them
+        return -math.inf if found[0].startswith(b"-") else math.inf

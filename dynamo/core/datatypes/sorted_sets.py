@@ -1,0 +1,94 @@
+"""Scores and ranks of sorted sets, and which members an operation changes. `draft.py` stores them.
+
+A member's score is an assigned `Score` plus the `FloatRun` of each actor, as a counter's value is a
+text plus runs. So concurrent increments all count. Redis rounds after each increment, so a run
+holds the exact distance to that rounded score, and one actor's increments give Redis's results.
+"""
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+
+import mmh3
+
+from dynamo.core.datatypes.content import Content, FloatRun, Kind, Node, Score
+from dynamo.core.datatypes.operations import (
+    AddScores,
+    Pop,
+    Ranks,
+    Refusal,
+    Result,
+    Scores,
+)
+from dynamo.core.datatypes.versions import pack
+from dynamo.core.ids import Dot
+
+
+def with_scores(
+    members: Mapping[bytes, Node], adding: AddScores, dot: Dot
+) -> tuple[dict[bytes, Node], Result]:
+    """The members that an operation adds or changes, and its result."""
+    new: dict[bytes, Node] = {}
+    count = 0
+    for name, given in adding.scores:
+        old = new.get(name) or members.get(name)
+        before = None if old is None else old.score
+        if adding.only_if == ("present" if before is None else "missing"):
+            continue
+        score = given + (before if adding.increments and before is not None else 0.0)  # never -0
+        if math.isnan(score):
+            return {}, Result(refusal=Refusal.NOT_A_SCORE, reason="the score would be no number")
+        if before is not None and not _may_move(before, score, adding):
+            continue
+        count += before is None or (adding.counts_changed and score != before)
+        moved = _incremented(old or Node(), score, dot) if adding.increments else None
+        new[name] = moved or Node((Score(*dot, score, adding.only_to == "lower"),))
+    return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
+
+
+def within(root: Node, span: Ranks | Scores) -> list[bytes]:
+    """The members of a sorted set that a span has."""
+    if isinstance(span, Ranks):
+        return span.of([name for _, name in root.ranking])
+    return [name for name, member in root.children.items() if span.has(member.score)]
+
+
+def to_pop(root: Node, pop: Pop, dot: Dot) -> list[bytes]:
+    """The members that a pop takes. Those of a set are drawn by a hash of the update's dot."""
+    if pop.kind is Kind.SET:
+        seed = mmh3.hash(repr(dot), signed=False)
+        return sorted(root.children, key=lambda name: mmh3.hash(name, seed))[: pop.count]
+    ranking = root.ranking[::-1] if pop.takes_highest else root.ranking
+    return [name for _, name in ranking[: pop.count]]
+
+
+def packed(kind: Kind, members: dict[bytes, Node]) -> bytes:
+    """Some members for `Result.packed`."""
+    return pack(Content(kind, Node((), members))) if members else b""
+
+
+def _may_move(before: float, score: float, adding: AddScores) -> bool:
+    if adding.only_to is None:
+        return True
+    return score > before if adding.only_to == "higher" else score < before
+
+
+def _incremented(member: Node, score: float, dot: Dot) -> Node | None:
+    """The member with this score by the actor's run; None if the distance is not finite."""
+    runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
+    run = next(runs, None) or FloatRun(*dot, 0, ())
+    others = Node(tuple(entry for entry in member.entries if entry is not run))
+    distance = [score, *(-term for term in others.score_terms)]
+    if all(map(math.isfinite, distance)):
+        with suppress(OverflowError):
+            longer = FloatRun(run.actor, run.counter, run.changes + 1, _shortest(distance))
+            return Node((*others.entries, longer))
+    return None
+
+
+def _shortest(terms: list[float]) -> tuple[float, ...]:
+    """Floats with exactly the same sum: its rounded value, that of the remainder, and so on."""
+    parts: list[float] = []
+    while rest := math.fsum([*terms, *(-part for part in parts)]):
+        parts.append(rest)
+    return tuple(parts)

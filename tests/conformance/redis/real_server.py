@@ -1,0 +1,33 @@
+"""A real `redis-server` for the time of a test."""
+
+import shutil
+import socket
+import subprocess
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from chaos.host.ports import free_ports
+
+needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+
+
+@contextmanager
+def redis_server(folder, *options):
+    """Its port. It keeps nothing on disk."""
+    (port,) = free_ports(1)
+    command = ["redis-server", "--port", port, "--bind", "127.0.0.1", "--save", "", *options]
+    with subprocess.Popen([*map(str, command)], cwd=folder, stdout=subprocess.DEVNULL) as server:
+        try:
+            while not _listens(port):
+                assert server.poll() is None, "redis-server has exited"
+                time.sleep(0.01)
+            yield port
+        finally:
+            server.kill()
+
+
+def _listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

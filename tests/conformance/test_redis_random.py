@@ -1,0 +1,113 @@
+"""Seeded random commands get the same bytes from a node as from `redis-server` 7.0.
+
+A form is a command whose words in lower case are drawn from `WORDS`; one with `?` may be left out.
+The draws avoid what the manual states as different: the score -0, and the order of ZSCAN.
+"""
+
+from random import Random
+
+import pytest
+
+from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.search import SEARCH, sized
+from tests.unit.resp.talk import connected, door
+
+pytestmark = needs_redis
+
+WORDS = {
+    "key": "a a a a b c",
+    "member": "m n o p q mm",
+    "score": "0 1 1 2 -3 0.1 0.2 .7 -2.5e-3 1e17 1e308 -1e308 5e-324 inf -inf Infinity 0x1.8p1",
+    "odd": "nan x 1e999 1e-999 1_0 0x 1e (1 --1 0e-999 0x1p9999",
+    "end": "-inf +inf -inf inf (inf (-inf 0 (0 1 (1 2 (2 0.3 (0.1 1e999 ( x",
+    "lex": "- - + + [m (m [n (o [mm (mm [ ( m",
+    "index": "0 0 1 2 3 -1 -1 -2 -5 9 -99 9223372036854775807 x",
+    "adding": "NX XX GT LT CH ch INCR",
+    "showing": "WITHSCORES withscores REV BYSCORE LIMIT",
+    "amount": "1 -7 4611686018427387904 -4611686018427387904 9223372036854775807",
+    "text": "hello 12 -4611686018427387904",
+}
+
+FORMS = {
+    "sorted sets": [
+        *["ZADD key score member score member score member", "ZINCRBY key score member"] * 3,
+        *["ZADD key adding adding? score member", "ZADD key adding? score member score member"] * 2,
+        "ZADD key odd member score?",
+        "ZREM key member member?",
+        "ZREMRANGEBYRANK key index index",
+        "ZREMRANGEBYSCORE key end end",
+        "ZPOPMIN key index? index?",
+        "ZPOPMAX key index?",
+        "ZCARD key",
+        "ZSCORE key member",
+        "ZMSCORE key member member",
+        "ZRANK key member",
+        "ZREVRANK key member",
+        "ZCOUNT key end end",
+        *["ZRANGE key 0 -1 WITHSCORES"] * 3,
+        "ZRANGE key index index showing? showing?",
+        "ZRANGE key index index LIMIT index index",
+        "ZRANGE key end end BYSCORE showing? LIMIT index index",
+        "ZREVRANGE key index index showing?",
+        "ZRANGEBYSCORE key end end showing?",
+        "ZREVRANGEBYSCORE key end end showing? LIMIT index index",
+        "TYPE key",
+        "RENAME key key",
+        "SADD c member",
+        "DEL key",
+    ],
+    "equal scores": [
+        *["ZADD key 1 member 1 member"] * 2,
+        "ZREM key member",
+        "ZLEXCOUNT key lex lex",
+        "ZRANGE key lex lex BYLEX showing?",
+        "ZRANGEBYLEX key lex lex LIMIT index index",
+        "ZREVRANGEBYLEX key lex lex",
+        "ZSCAN key 0 MATCH m*",
+    ],
+    "strings": [
+        "SET key text",
+        "MSETNX key text text?",
+        "GETRANGE key index index",
+        *["INCRBY key amount", "DECRBY key amount"] * 2,
+        "GET key",
+        "DEL key",
+        "SADD c m",
+        "SPOP key index?",
+    ],
+}
+
+CALL = "return redis.pcall(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+
+
+def drawn(rng, form):
+    names = [name.rstrip("?") for name in form.split() if name[-1] != "?" or rng.random() < 0.5]
+    return [rng.choice(WORDS[name].split()) if name in WORDS else name for name in names]
+
+
+def commands(rng, forms):
+    """One command, or a MULTI of a few. The first may be called by a script."""
+    some = [drawn(rng, form) for form in rng.choices(forms, k=rng.choice((1, 1, 1, 4)))]
+    if (words := some[0])[0].startswith("Z") and rng.random() < 0.25:
+        some[0] = ["EVAL", CALL, 1, words[1], words[0], *words[2:]]
+    if len(some) == 1 or any(words[0] in ("RENAME", "INCRBY", "DECRBY") for words in some):
+        return some
+    return [["MULTI"], *some, ["EXEC"]]
+
+
+async def replies(talk, batch):
+    talk.send(*batch, ("ECHO", "end"))
+    return await talk.reader.readuntil(b"$3\r\nend\r\n")
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+async def test_replies_are_those_of_redis(tmp_path, protocol):
+    with redis_server(tmp_path) as port:
+        async with door() as at, connected(port) as redis:
+            for subject, forms in FORMS.items():
+                rng = Random(f"{SEARCH.seed}/{subject}/{protocol}")
+                for talk in (at.talk, redis):
+                    await replies(talk, [("HELLO", protocol), ("FLUSHDB",)])
+                for _ in range(len(forms) * sized(4, thorough=100)):
+                    batch = commands(rng, forms)
+                    assert await replies(at.talk, batch) == await replies(redis, batch), batch
