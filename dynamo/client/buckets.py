@@ -4,6 +4,7 @@ import inspect
 import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Generic, TypeVar, Unpack
 
 from dynamo.client.answers import (
@@ -20,10 +21,11 @@ from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import read_pages
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import Codec, T, decoded, encoded
+from dynamo.client.codecs import NO_CODEC, Codec, T, decoded, encoded
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import BadAnswer
 from dynamo.client.headers import TTL, VCLOCK, write_headers
+from dynamo.client.indexes import Indexes, Page, Query, Term, indexed
 from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
 from dynamo.client.options import (
     DeleteOptions,
@@ -33,7 +35,7 @@ from dynamo.client.options import (
     check_options,
     only,
 )
-from dynamo.client.paths import Name, admin_path, bucket_path, key_path
+from dynamo.client.paths import Name, admin_path, bucket_path, key_path, name_bytes
 from dynamo.client.requests import Request
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.values import Value
@@ -85,12 +87,13 @@ class BucketClient(Generic[T]):
         content_type: str | None = None,
         context: Context | None = None,
         if_none_match: bool = False,
+        indexes: Indexes | None = None,
         **options: Unpack[PutOptions],
     ) -> None:
         """Store `value` and replace everything that `context` covers.
 
         Without a context, the write is concurrent with existing values. A `Value` is stored as it
-        is, with its own content type.
+        is, with its own content type. `indexes`, such as `{"user_bin": "ann"}`, are for `query`.
 
         With `if_none_match`, a key that has a value is left as it is. This is a check before the
         write and no lock: two such writes at the same time can both succeed.
@@ -98,7 +101,7 @@ class BucketClient(Generic[T]):
         Raises:
             Refused: with status 412, `if_none_match` was given and the key has a value.
         """
-        written = encoded(value, self._codec, content_type)
+        written = indexed(encoded(value, self._codec, content_type), indexes)
         expect(await self._write(key, written, context, if_none_match, options), 204, read=False)
 
     async def put_returning(
@@ -109,10 +112,11 @@ class BucketClient(Generic[T]):
         content_type: str | None = None,
         context: Context | None = None,
         if_none_match: bool = False,
+        indexes: Indexes | None = None,
         **options: Unpack[PutOptions],
     ) -> Found[T]:
         """Like `put`, but return the state after the write, with the context for the next one."""
-        written = encoded(value, self._codec, content_type)
+        written = indexed(encoded(value, self._codec, content_type), indexes)
         answer = await self._write(key, written, context, if_none_match, options, returns=True)
         return found(answer, read=False, resolve=self._resolve, codec=self._codec)
 
@@ -199,6 +203,7 @@ class BucketClient(Generic[T]):
         change: Callable[[T | None], T | Value | bytes | None],
         *,
         keep_ttl: bool | None = None,
+        indexes: Indexes | None = None,
         **options: Unpack[UpdateOptions],
     ) -> T | None:
         """Read a value, change it, and write it back with the context of the read.
@@ -214,6 +219,8 @@ class BucketClient(Generic[T]):
                 is written if that time has passed; `ttl_s` then counts only if there is no current
                 value. Otherwise the expiry is set anew, as by `put`. If that drops an expiry, the
                 client warns once for each bucket, unless this is False or `ttl_s` is given.
+            indexes: new terms for these fields. The other entries stay, unless `change` returns a
+                `Value`.
             **options: for the read and for the write, each.
 
         Returns:
@@ -223,12 +230,16 @@ class BucketClient(Generic[T]):
         asked_at_s = time.monotonic()  # before the read, so that a slow answer extends no life
         seen = await self.get(key, **only(options, ReadOptions))
         before = seen.value
+        kept = self._entries_beside(seen, before)
         changed = change(before)
         if changed is None:
             return None
         await self._check_resolver(options.get("timeout_s"))
         content_type = before.content_type if isinstance(before, Value) else None
         value = encoded(changed, self._codec, content_type)
+        if kept and not isinstance(changed, Value):
+            value = replace(value, indexes=(*value.indexes, *kept))
+        value = indexed(value, indexes)
         after = decoded(value, self._codec)
         put, expires_at_s = only(options, PutOptions), None
         if keep_ttl and seen:
@@ -243,6 +254,14 @@ class BucketClient(Generic[T]):
         if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
             self._warn_of_dropped_expiry()
         return after
+
+    def _entries_beside(self, seen: Found[T], value: T | None) -> list[tuple[str, str]]:
+        """The index entries of what was read, without the fields that the codec fills itself."""
+        entries = [entry for sibling in seen.siblings for entry in sibling.indexes]
+        if entries and value is not None and self._codec is not NO_CODEC:
+            own = {field for field, _ in encoded(value, self._codec).indexes}
+            entries = [entry for entry in entries if entry[0] not in own]
+        return [*dict.fromkeys(entries)]
 
     async def get_or_load(
         self,
@@ -290,11 +309,43 @@ class BucketClient(Generic[T]):
         """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
         return HllKey(self._requests, key)
 
-    def list_keys(
-        self, *, timeout_s: float = LISTING_S, sloppy_quorum: bool | None = None
+    async def list_keys(
+        self,
+        *,
+        prefix: Name | None = None,
+        timeout_s: float = LISTING_S,
+        sloppy_quorum: bool | None = None,
     ) -> AsyncIterator[str]:
-        """All keys of the bucket, in no order. Costly: it reads the whole bucket."""
-        return self._shared.names(self._path, "keys", timeout_s, ("sloppy_quorum", sloppy_quorum))
+        """The keys that begin with `prefix`; without one all, which reads the whole bucket."""
+        start = None if prefix is None else name_bytes(prefix)
+        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
+        async for key in self._shared.names(self._path, "keys", timeout_s, *options):
+            if not start or name_bytes(key).startswith(start):  # nodes before 0.3.0 send all
+                yield key
+
+    def query(
+        self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
+    ) -> AsyncIterator[str]:
+        """The keys with the term `first` in an index, or with one from `first` to `last`.
+
+        They come in the order of terms and keys, once for each term that matches. The field `$key`
+        has the keys themselves as its terms. `timeout_s` holds for each page.
+        """
+        return Query(self._shared, self._path, field, first, last).keys(timeout_s)
+
+    async def query_page(
+        self,
+        field: str,
+        first: Term,
+        last: Term | None = None,
+        *,
+        size: int = 100,
+        continuation: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Page:
+        """One page of `query`, with the terms: the first, or that after a `continuation`."""
+        query = Query(self._shared, self._path, field, first, last)
+        return await query.page(size, continuation, timeout_s)
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""

@@ -63,6 +63,17 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
     return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_quoted(key.key)}"
 
 
+def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
+    """The path of a query below that of its bucket.
+
+    Raises:
+        BadRequest: the last term is empty, which no path can say.
+    """
+    if not last:
+        raise BadRequest("the term of a query cannot be empty")
+    return f"{bucket}/index/{_quoted(field)}/{_quoted(first or bytes(1))}/{_quoted(last)}"
+
+
 def admin_path(report: str, key: Key) -> str:
     """The path of a report about a key. It always contains the bucket type.
 
@@ -76,11 +87,13 @@ def admin_path(report: str, key: Key) -> str:
 
 def query_text(options: Iterable[Option]) -> str:
     """Options as `name=value&...`, without those that are None."""
-    return "&".join(
-        f"{name}={str(value).lower() if isinstance(value, bool) else quote(str(value))}"
-        for name, value in options
-        if value is not None
-    )
+    return "&".join(f"{name}={_in_query(value)}" for name, value in options if value is not None)
+
+
+def _in_query(value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    return quote(value if isinstance(value, bytes) else str(value))
 
 
 def _quoted(name: bytes) -> str:

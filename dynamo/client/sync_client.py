@@ -109,6 +109,8 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     map = _wrapping(BucketClient.map, SyncMapKey)
     hll = _wrapping(BucketClient.hll, SyncHllKey)
     list_keys = _iterating(BucketClient.list_keys)
+    query = _iterating(BucketClient.query)
+    query_page = _blocking(BucketClient.query_page)
     properties = _blocking(BucketClient.properties)
     set_properties = _blocking(BucketClient.set_properties)
     reset_properties = _blocking(BucketClient.reset_properties)

@@ -17,6 +17,7 @@ from rich.console import Console
 from dynamo.client.answers import Json
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.indexes import Indexes
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Holder, Located, checked
@@ -145,6 +146,8 @@ def expiry_text(ttl_s: float) -> str:
 def _value_json(value: Value, ttl_s: float | None) -> Json:
     shown: dict[str, Json] = {"content_type": value.content_type, "deleted": value.deleted}
     shown["meta"] = dict(value.meta)
+    if value.indexes:
+        shown["indexes"] = [[*entry] for entry in value.indexes]
     if ttl_s is not None:
         shown["ttl_s"] = ttl_s
     try:
@@ -161,6 +164,7 @@ async def put(
     content_type: str,
     context: str | None,
     w: Quorum | None,
+    indexes: Indexes | None = None,
     ttl_s: float | None = None,
     ttl_jitter: float | None = None,
     trace: Console | None = None,
@@ -174,7 +178,9 @@ async def put(
     async with target.client() as client:
         bucket = target.bucket_of(client, trace)
         options = write_options(w, ttl_s, ttl_jitter)
-        await bucket.put(target.key, body, content_type=content_type, context=seen, **options)
+        await bucket.put(
+            target.key, body, content_type=content_type, context=seen, indexes=indexes, **options
+        )
     return Exit.DONE
 
 

@@ -24,20 +24,49 @@ from dynamo.terminal.options import asks_nodes, credentials
 _name = click.argument("name", metavar="BUCKET")
 
 
-@click.command(epilog=examples("dynamo keys fruit", "dynamo keys --type carts shop --json"))
+@click.command(
+    epilog=examples(
+        "dynamo keys fruit",
+        "dynamo keys --type carts shop --prefix alice: --json",
+        "dynamo keys sessions --index user_bin=alice",
+        "dynamo keys sessions --index login_int=0 --to 1700000000",
+    )
+)
 @asks_nodes
 @options.bucket_type
+@options.prefix
+@options.index("Only the keys with this term in a secondary index.")
+@click.option("--to", "last", metavar="TERM", help="With --index: all terms up to and with this.")
 @options.timeout(LISTING_S)
 @options.as_json
 @_name
-def keys(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool, name: str) -> None:
-    """List the keys of a bucket.
+def keys(
+    urls: list[str],
+    bucket_type: str,
+    prefix: str | None,
+    indexes: options.Entries,
+    last: str | None,
+    timeout_s: float,
+    as_json: bool,
+    name: str,
+) -> None:
+    """List the keys of a bucket, or find some.
 
-    Prints them one to a line, in no order; a key with unprintable characters as a JSON string. This
-    reads the whole bucket. If the exit status is not 0, the list is incomplete.
+    Prints them one to a line; a key with unprintable characters as a JSON string. Without --prefix
+    or --index this reads the whole bucket, in no order. If the exit status is not 0, the list is
+    incomplete.
     """
+    entries = [(field, term) for field, terms in indexes.items() for term in terms]
+    if len(entries) + (prefix is not None) > 1:
+        raise click.UsageError("give either --prefix or one --index")
+    if last is not None and not entries:
+        raise click.UsageError("--to needs --index FIELD=TERM, which begins the range")
     with SyncClient(urls, **credentials()) as client:
-        listed = client.bucket(name, bucket_type=bucket_type).list_keys(timeout_s=timeout_s)
+        asked = client.bucket(name, bucket_type=bucket_type)
+        if entries:
+            listed = asked.query(*entries[0], last, timeout_s=timeout_s)
+        else:
+            listed = asked.list_keys(prefix=prefix, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)
 
 

@@ -38,7 +38,7 @@ def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) 
 @click.command(
     epilog=examples(
         "dynamo put fruit apple red",
-        "dynamo put sessions s1 alice --ttl 30m",
+        "dynamo put sessions s1 alice --ttl 30m --index user_bin=alice",
         "dynamo put pictures apple --file apple.png",
         "echo red | dynamo put fruit apple -",
     )
@@ -51,6 +51,7 @@ def get(target: Target, r: Quorum | None, trace: Console | None, as_json: bool) 
     metavar="TYPE",
     help="Default: by the file's name, text/plain for VALUE, else application/octet-stream.",
 )
+@options.index("An entry for `dynamo keys --index`; FIELD ends in _bin or _int. Can be repeated.")
 @options.ttl
 @options.ttl_jitter
 @options.context
@@ -61,6 +62,7 @@ def put(
     value: str | None,
     file: BinaryIO | None,
     content_type: str | None,
+    indexes: options.Entries,
     ttl_s: float | None,
     ttl_jitter: float | None,
     context: str | None,
@@ -86,6 +88,7 @@ def put(
         target,
         body,
         content_type=content_type or guessed or "application/octet-stream",
+        indexes=indexes,
         ttl_s=ttl_s,
         ttl_jitter=ttl_jitter,
         context=context,

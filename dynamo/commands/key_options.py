@@ -16,6 +16,8 @@ from dynamo.terminal.options import FiniteRange, asks_nodes, quorum_text
 
 Command = Callable[..., None]
 
+Entries = dict[str, list[str]]
+
 TIMEOUT_S_DEFAULT = 10.0
 
 _DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?)([smhd]?)")
@@ -40,6 +42,25 @@ def _seconds(ctx: click.Context, param: click.Parameter, given: str | None) -> f
     return float(duration[1]) * _UNIT_S[duration[2]]
 
 
+def _entries(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> Entries:
+    entries: Entries = {}
+    for entry in given:
+        field, _, term = entry.partition("=")
+        if not term or not field.lower().endswith(("_bin", "_int", "$key")):
+            raise click.BadParameter(
+                f"{entry!r} is not like user_bin=ann (text) or age_int=42 (an integer)."
+            )
+        entries.setdefault(field.lower(), []).append(term)
+    return entries
+
+
+def index(help_text: str) -> Callable[[Command], Command]:
+    """The option `--index`, passed on as `indexes`."""
+    return click.option(
+        "--index", "indexes", multiple=True, callback=_entries, metavar="FIELD=TERM", help=help_text
+    )
+
+
 def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> Console | None:
     return plain_console(stderr=True) if given else None
 
@@ -52,6 +73,7 @@ bucket_type = click.option(
     show_default=True,
     help="The bucket's type.",
 )
+prefix = click.option("--prefix", metavar="TEXT", help="Only the keys that begin with this.")
 context = click.option(
     "--context",
     metavar="TOKEN",

@@ -7,6 +7,7 @@ from dynamo.client.answers import only_stand_ins
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bulk.pages import Operation, Pages, key_bytes
 from dynamo.client.codecs import Codec, encoded
+from dynamo.client.indexes import Indexes, indexed
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context
@@ -24,12 +25,14 @@ class Put(NamedTuple):
         value: as for `put`.
         context: of a read; the write replaces what that showed.
         ttl_s: takes the place of the call's.
+        indexes: as for `put`.
     """
 
     key: Name
     value: Any
     context: Context | None = None
     ttl_s: float | None = None
+    indexes: Indexes | None = None
 
 
 async def put_many(
@@ -42,19 +45,19 @@ async def put_many(
     """See `BucketClient.put_many`; `put` stores one value."""
 
     def encode(given: tuple[Name, Any] | Put) -> tuple[bytes, bytes]:
-        key, value, context, ttl_s = _as_put(given)
+        key, value, context, ttl_s, indexes = _as_put(given)
         if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
         text, binary = text_or_binary(name)
-        item = PutItem(text, binary, *fields_of(encoded(value, codec)))
+        item = PutItem(text, binary, *fields_of(indexed(encoded(value, codec), indexes)))
         item.ttl_s, item.context = ttl_s, _token(context)
         return name, to_json(item)
 
     def alone(given: tuple[Name, Any] | Put) -> Awaitable[None]:
-        key, value, context, ttl_s = _as_put(given)
+        key, value, context, ttl_s, indexes = _as_put(given)
         own = options if ttl_s is None else {**options, "ttl_s": ttl_s}
-        return put(key, value, context=context, **own)
+        return put(key, value, context=context, indexes=indexes, **own)
 
     operation = Operation("put", PutOptions, encode, lambda _: None, alone)
     writes = values.items() if isinstance(values, Mapping) else values

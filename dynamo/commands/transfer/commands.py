@@ -183,6 +183,7 @@ def _checked(entries: Iterable[Entry], file: io.BufferedReader, size_bytes: int)
 )
 @asks_nodes
 @options.bucket_type
+@options.prefix
 @_format("jsonl")
 @click.option(
     "--separator",
@@ -195,6 +196,7 @@ def _checked(entries: Iterable[Entry], file: io.BufferedReader, size_bytes: int)
 def export(
     urls: list[str],
     bucket_type: str,
+    prefix: str | None,
     form: str | None,
     separator: str | None,
     retry_s: float,
@@ -224,7 +226,7 @@ def export(
         _client(urls) as client,
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
-        progress = Progress("exporting", list_into(spool, bucket))
+        progress = Progress("exporting", list_into(spool, bucket, prefix))
         database = _database(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
         file.write(head)

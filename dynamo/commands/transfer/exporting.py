@@ -28,10 +28,10 @@ _EXACT_KEYS_MAX: Final = 32  # held at once, and each may be large
 _T = TypeVar("_T")
 
 
-def list_into(spool: IO[bytes], bucket: SyncBucketClient) -> int:
+def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
     """Keep the keys of a bucket in a file, and count them. A list cannot wait for a slow reader."""
     count = 0
-    for key in bucket.list_keys(timeout_s=LISTING_S, sloppy_quorum=False):
+    for key in bucket.list_keys(prefix=prefix, timeout_s=LISTING_S, sloppy_quorum=False):
         spool.write(f"{name_bytes(key).hex()}\n".encode())
         count += 1
         if not count % 100_000:

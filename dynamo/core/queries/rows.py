@@ -9,7 +9,7 @@ says where it goes on.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from dynamo.core.codec import index_entries
@@ -55,35 +55,34 @@ def term_in(field: bytes, row: bytes) -> bytes:
     return b"%d" % (number - (1 << 8 * len(term[2:])) if is_negative else number)
 
 
-def held_rows(field: bytes, name: bytes, state: bytes) -> set[bytes]:
-    """The rows of all siblings in an encoded state, also of hidden and expired ones."""
-    if field == KEYS:
-        return {name}
-    starts = (row_start(field, term) for its, term in index_entries(state) if its == field)
-    return {start + name for start in starts if start}
+def held_starts(field: bytes, state: bytes) -> set[bytes]:
+    """What precedes the name in the rows of an encoded state, also of hidden or expired values."""
+    return {b""} if field == KEYS else _starts(field, index_entries(state))
 
 
-def shown_rows(
-    field: bytes, name: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
+def shown_starts(
+    field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
-    """The rows of the values that a read shows. The time is asked for only if one expires.
+    """The same for the values that a read shows. The time is asked for only if one expires.
 
     Raises:
         CodecError: a stored value is malformed.
     """
     if field == KEYS and holds_datatype(state):
         every = values_of(state)
-        return set() if content_of(every, time_for(every, now_ms)) is None else {name}
+        return set() if content_of(every, time_for(every, now_ms)) is None else {b""}
     shown = [
         value
         for _, value in visible_values(state, conflicts)
         if value.is_alive(0 if value.expires_at_ms is None else now_ms())
     ]
     if field == KEYS:
-        return {name} if shown else set()
-    entries = (map(_stored, entry) for value in shown for entry in value.indexes)
-    starts = (row_start(field, term) for its, term in entries if its == field)
-    return {start + name for start in starts if start}
+        return {b""} if shown else set()
+    return _starts(field, (map(_stored, entry) for value in shown for entry in value.indexes))
+
+
+def _starts(field: bytes, entries: Iterable[Iterable[bytes]]) -> set[bytes]:
+    return {start for its, term in entries if its == field and (start := row_start(field, term))}
 
 
 def _stored(text: str) -> bytes:

@@ -22,7 +22,7 @@ from typing import Protocol
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import Bucket, Key, decode_key, encode_bucket, prefixes_of, type_prefix
 from dynamo.core.queries.query import Query, of_prefix
-from dynamo.core.queries.rows import KEYS, shown_rows
+from dynamo.core.queries.rows import KEYS, shown_starts
 from dynamo.core.quorum import Conflicts, ReadQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
@@ -144,7 +144,7 @@ class Listing(Part):
         self, query: Query, coverage: Coverage, partitions: range | None, wanted: int | None = None
     ) -> AsyncGenerator[list[bytes], None]:
         asked = range(self._view.ring.partitions) if partitions is None else partitions
-        read = partial(self._read_rows, coverage, query.field, query.bucket)
+        read = partial(self._read_starts, coverage, query.field, query.bucket)
         return Search(query, coverage, asked, read).pages(wanted)
 
     async def _scanned(
@@ -267,12 +267,12 @@ class Listing(Part):
     async def _is_live(self, key: bytes, coverage: Coverage) -> bool:
         """Whether a client that reads the key would be shown a value."""
         bucket = prefixes_of(key)[0]
-        return bool(await self._read_rows(coverage, KEYS, bucket, key[len(bucket) :]))
+        return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
 
-    async def _read_rows(
+    async def _read_starts(
         self, coverage: Coverage, field: bytes, bucket: bytes, name: bytes
     ) -> set[bytes]:
-        """The rows that a client would be shown who reads a key of an encoded bucket."""
+        """`shown_starts` of a key in an encoded bucket, which is read through a quorum."""
         key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -282,4 +282,4 @@ class Listing(Part):
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
-        return shown_rows(field, name, state, coverage.conflicts, self._cluster_ms)
+        return shown_starts(field, state, coverage.conflicts, self._cluster_ms)

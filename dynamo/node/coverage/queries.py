@@ -28,8 +28,8 @@ from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindR
 
 READS_AT_ONCE: Final = 16
 
-ReadRows = Callable[[bytes], Awaitable[set[bytes]]]
-"""The rows that a read through a quorum shows of the key with this name."""
+ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
+"""Reads the key with this name through a quorum, and returns its `shown_starts`."""
 
 
 def is_agreed(digests: Sequence[int], replicas: int) -> bool:
@@ -41,12 +41,12 @@ class Search:
     """One query, from its first page to its last."""
 
     def __init__(
-        self, query: Query, coverage: Coverage, partitions: range, read_rows: ReadRows
+        self, query: Query, coverage: Coverage, partitions: range, read_starts: ReadStarts
     ) -> None:
         self._query = query
         self._coverage = coverage
         self._partitions = partitions
-        self._read_rows = read_rows
+        self._read_starts = read_starts
 
     async def pages(self, wanted: int | None) -> AsyncGenerator[list[bytes], None]:
         """The first `wanted` rows or all, in order, some at a time.
@@ -163,13 +163,13 @@ class Search:
             if is_agreed(digests, replicas.get(partition_of(query.bucket + name), 0)):
                 found.append(row)
             else:
-                contested[name].add(row)
+                contested[name].add(row.removesuffix(name))
         names = [*contested]
         for at in range(0, len(names), READS_AT_ONCE):
             some = names[at : at + READS_AT_ONCE]
-            read = await asyncio.gather(*map(self._read_rows, some), return_exceptions=True)
+            read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)
             for name, shown in zip(some, read, strict=True):
                 if isinstance(shown, BaseException):
                     raise shown
-                found += contested[name] & shown
+                found += [start + name for start in contested[name] & shown]
         return sorted(found)

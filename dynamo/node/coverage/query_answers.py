@@ -9,7 +9,7 @@ from typing import Final
 from dynamo.core.codec import decode_siblings
 from dynamo.core.deaths import death_ms
 from dynamo.core.queries.query import Query
-from dynamo.core.queries.rows import KEYS, held_rows, shown_rows
+from dynamo.core.queries.rows import KEYS, held_starts, shown_starts
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
@@ -26,10 +26,10 @@ from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 from dynamo.storage.candidates import Candidate, candidates
-from dynamo.storage.engine import Engine
+from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
-from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, place_of
+from dynamo.storage.records import PARTITION_BYTES, place_of
 from dynamo.storage.terms import TermIndex, field_prefix
 from dynamo.storage.tree_index import state_digest
 
@@ -137,8 +137,10 @@ class _Page:
         self._now_ms = now_ms
         self._digests: dict[bytes, int] = {}
         self._candidates = self._read_bytes = 0
-        # By key, the rows that it has. A value may have thousands of terms, and is read once.
-        self._known: dict[bytes, dict[bytes, int | None] | None] = {}
+        self._prefix = field_prefix(request.bucket, request.field)
+        # A value may have thousands of terms, and is read once.
+        self._said: dict[bytes, dict[bytes, int | None] | None] = {}
+        self._starts: dict[bytes, dict[bytes, bytes]] = {}
 
     @property
     def is_full(self) -> bool:
@@ -171,47 +173,51 @@ class _Page:
         return key if key and key.startswith(self._query.bucket) else None
 
     def _take(self, candidate: Candidate, key: bytes) -> None:
-        query = self._query
-        if key not in self._known:
-            self._known[key] = self._rows_of(key)
-        rows = self._known[key]
-        if query.field == KEYS:
-            row = key[len(query.bucket) :]
-        elif candidate.key:
-            row = candidate.place[len(field_prefix(query.bucket, query.field)) :]
-        elif rows is None:
-            raise Corrupted("a record is damaged, and its long term is lost with it")
-        else:
-            prefix = field_prefix(query.bucket, query.field)
-            long = (row for row in rows if len(prefix) + len(row) > CUT_BYTES)
-            row = next((row for row in long if place_of(prefix, row) == candidate.place), b"")
-        if rows is None or row in rows:
-            digest = UNSURE if rows is None else rows[row]
-            if digest is not None and query.has(row):
+        if key not in self._said:
+            self._said[key] = self._read(key)
+        query, said = self._query, self._said[key]
+        name = key[len(query.bucket) :]
+        start: bytes | None = b""
+        if query.field != KEYS and candidate.key:
+            start = candidate.place[len(self._prefix) :].removesuffix(name)
+        elif query.field != KEYS:
+            start = self._starts_by_place(key).get(candidate.place)
+        if start is not None and (said is None or start in said):
+            digest = UNSURE if said is None else said[start]
+            if digest is not None and query.has(row := start + name):
                 self._digests[row] = digest
         elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
             self.surplus.append(candidate.place)
 
-    def _rows_of(self, key: bytes) -> dict[bytes, int | None] | None:
-        """What to say of each row of an object, None if nothing; None if its record is lost."""
-        state = self._objects.get(key)
+    def _starts_by_place(self, key: bytes) -> dict[bytes, bytes]:
+        if (said := self._said[key]) is None:
+            raise Corrupted("a record is damaged, and its long term is lost with it")
+        if key not in self._starts:
+            name = key[len(self._query.bucket) :]
+            self._read_bytes += len(said) * KEY_BYTES_MAX
+            self._starts[key] = {place_of(self._prefix, start + name): start for start in said}
+        return self._starts[key]
+
+    def _read(self, key: bytes) -> dict[bytes, int | None] | None:
+        """By its start, the digest for each row of an object; None for those of a dead one.
+
+        Returns None if the record is lost.
+        """
+        state, field = self._objects.get(key), self._query.field
         if state is None:
             return None if self._objects.is_lost(key) else {}
         self._read_bytes += len(state)
-        field, name = self._query.field, key[len(self._query.bucket) :]
-        held = held_rows(field, name, state)
+        held = shown = held_starts(field, state)
         try:
             at_ms = death_ms(state)
             if at_ms == 0 or (at_ms is not None and at_ms <= self._now_ms()):
                 return dict.fromkeys(held)
-            siblings = decode_siblings(state)
-            shown = held
-            if len(siblings) > 1:
-                shown = shown_rows(field, name, siblings, self._conflicts, self._now_ms)
+            if len(siblings := decode_siblings(state)) > 1:
+                shown = shown_starts(field, siblings, self._conflicts, self._now_ms)
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             shown = set()
         digest = state_digest(key, state)
-        return {row: digest if row in shown else UNSURE for row in held}
+        return {start: digest if start in shown else UNSURE for start in held}
 
     def reply(self, until: bytes) -> RowsPage:
         """The first rows that were found before `until`."""

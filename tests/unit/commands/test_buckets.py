@@ -49,3 +49,12 @@ async def test_a_wrong_name_or_value_of_a_property_is_explained(node):
     assert (misspelt.exit_code, node.asked) == (2, [])
     assert "allow_mult" in misspelt.stderr
     assert "from 1 to 64" in (await run(node, "bucket", "update", "b", '{"n_val":0}')).stderr
+
+
+async def test_keys_are_found_by_prefix_or_by_one_index(node):
+    node.says("GET /buckets/b/keys", body=b'{"keys":["ab","b"]}{"keys":[]}')
+    node.reports("/buckets/b/index/n_int/-1/5", {"results": [{"2": "k"}]})
+    assert (await run(node, "keys", "b", "--prefix", "a")).stdout == "ab\n"
+    assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
+    for wrong in ("--index n=1", "--to 5", "--index n_int=1 --prefix a"):
+        assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2

@@ -1,0 +1,116 @@
+"""Secondary indexes: the entries of a write, and the pages of a query."""
+
+import re
+from collections.abc import AsyncIterator, Iterable, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from dynamo.client.answers import json_object
+from dynamo.client.bucket_requests import Shared
+from dynamo.client.errors import BadAnswer
+from dynamo.client.paths import name_bytes, query_path
+from dynamo.client.requests import Request
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
+
+Term = str | int
+Indexes = Mapping[str, Term | Iterable[Term]]
+"""By field, a term or several. A field ends in `_bin` for text, or in `_int` for integers."""
+
+PAGE_RESULTS = 1000
+
+_INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")
+_NOT_IN_A_HEADER = re.compile(r"\A\Z|\A\s|\s\Z|,\s", re.ASCII)
+
+
+class Page(NamedTuple):
+    """One page of a query, in the order of terms and keys.
+
+    Attributes:
+        keys: a key is there once for each of its terms that match.
+        terms: that of each key.
+        continuation: asks for the next page, which may be empty; None after the last.
+    """
+
+    keys: list[str]
+    terms: list[Term]
+    continuation: str | None
+
+
+def indexed(value: Value, indexes: Indexes | None) -> Value:
+    """The value with these entries in place of its own of the same fields.
+
+    Raises:
+        BadRequest: a field has no known type, or a term would not be found again.
+    """
+    if indexes is None:
+        return value
+    if not isinstance(indexes, Mapping):
+        raise BadRequest(f'indexes must be a dict such as {{"user_bin": "ann"}}: {indexes!r:.80}')
+    given = {_field(field): terms for field, terms in indexes.items()}
+    entries = [entry for entry in value.indexes if entry[0] not in given]
+    for field, terms in given.items():
+        is_one = isinstance(terms, str | bytes) or not isinstance(terms, Iterable)
+        for term in [terms] if is_one else terms:  # type: ignore[union-attr]
+            if _NOT_IN_A_HEADER.search(text := _text(field, term)):
+                raise BadRequest(
+                    f"the term {text!r:.80} of {field} cannot be empty, begin or end with a space,"
+                    " or have one after a comma; give several terms as a list"
+                )
+            entries.append((field, text))
+    return replace(value, indexes=tuple(dict.fromkeys(entries)))
+
+
+def _field(field: object) -> str:
+    if not isinstance(field, str) or not field.lower().endswith(("_bin", "_int")):
+        raise BadRequest(f"the index {field!r:.80} must end in _bin for text, or _int for integers")
+    return field.lower()
+
+
+def _text(field: str, term: object) -> str:
+    text = str(term) if type(term) is int else term
+    if not isinstance(text, str) or (field.endswith("_int") and not _INTEGER.fullmatch(text)):
+        kind = "an integer" if field.endswith("_int") else "text"
+        raise BadRequest(f"a term of {field} must be {kind}, got {term!r:.80}")
+    return text
+
+
+class Query:
+    """A query of one bucket, whose path is `bucket`."""
+
+    def __init__(
+        self, shared: Shared, bucket: str, field: str, first: Term, last: Term | None
+    ) -> None:
+        self._shared = shared
+        self._field = field = field if field == "$key" else _field(field)
+        terms = [name_bytes(_text(field, one)) for one in (first, first if last is None else last)]
+        self._path = query_path(bucket, name_bytes(field), *terms)
+
+    async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
+        """The first page, or that after a continuation."""
+        options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
+        request = Request(method="GET", path=self._path, options=options)
+        said = json_object(await self._shared.exchange(request, timeout_s))
+        match said.get("keys"), said.get("results"), said.get("continuation"):
+            case [*keys], None, str() | None as following:
+                pairs = [(key, key) for key in keys]
+            case None, [*results], str() | None as following:
+                pairs = [pair for one in results if isinstance(one, dict) for pair in one.items()]
+            case _:
+                raise BadAnswer(f"not the results of a query: {said!r:.80}", definite=True)
+        kind = int if self._field.endswith("_int") else str
+        try:
+            terms: list[Term] = [kind(str(term)) for term, _ in pairs]
+        except ValueError as error:
+            raise BadAnswer(f"not a term of {self._field}: {error}", definite=True) from error
+        return Page([str(key) for _, key in pairs], terms, following)
+
+    async def keys(self, timeout_s: float | None) -> AsyncIterator[str]:
+        """The keys of all pages."""
+        continuation = None
+        while True:
+            keys, _, continuation = await self.page(PAGE_RESULTS, continuation, timeout_s)
+            for key in keys:
+                yield key
+            if continuation is None:
+                return

@@ -1,0 +1,101 @@
+"""The CPU time that finds ten keys among many, and that of a PUT with two terms.
+
+    python -m tests.benchmarks.queries [--keys 100000] [--queries 200] [--rounds 5] [--puts 2000]
+
+CPU time is that of all three nodes, with what they do when idle. For the PUTs, two clusters get the
+same load at the same time, and take turns in having the terms. Each PUT makes a new key.
+"""
+
+import argparse
+import asyncio
+import random
+import statistics
+import tempfile
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from dynamo import Client, Put
+from dynamo.bench.cpu import cpu_s
+from dynamo.local.cluster import LocalCluster
+from tests.benchmarks.figures import tell
+from tests.cluster.harness import free_base_port
+
+BODY = bytes(1024)
+AT_ONCE = 8
+
+
+async def cpu_ms_each(client, count, work, at_once=1):
+    """The CPU time of one of so many calls of `work(number)`."""
+    pids = [stats["os_pid"] for stats in (await client.each("stats")).values()]
+    numbers, before_s = iter(range(count)), cpu_s(pids)
+
+    async def worker():
+        for number in numbers:
+            await work(number)
+
+    await asyncio.gather(*(worker() for _ in range(at_once)))
+    await asyncio.sleep(0.2)  # the third replica
+    return 1000 * (cpu_s(pids) - before_s) / count
+
+
+async def finding(client, keys, queries):
+    bucket, rng = client.bucket("sessions"), random.Random(1)
+    await bucket.put_many(
+        (
+            Put(f"u{n // 10}:{n}", b"x" * 100, indexes={"user_bin": f"u{n // 10}"})
+            for n in range(keys)
+        ),
+        w="all",
+        timeout_s=120,
+    )
+    await asyncio.sleep(5)
+    ways = {
+        "prefix": lambda user: bucket.list_keys(prefix=f"{user}:"),
+        "term": lambda user: bucket.query("user_bin", user),
+    }
+    for name, way in ways.items():
+
+        async def find(_, way=way):
+            assert len([key async for key in way(f"u{rng.randrange(keys // 10)}")]) == 10
+
+        tell(f"ten of {keys:,} keys by {name}: {await cpu_ms_each(client, queries, find):.1f} ms")
+
+
+async def writing(clients, rounds, puts):
+    def putter(client, name, *, has_terms):
+        async def put(n):
+            terms = {"user_bin": f"u{n * 7919 % 1000}", "login_int": n} if has_terms else None
+            await client.bucket("puts").put(f"{name}-{n}", BODY, indexes=terms)
+
+        return cpu_ms_each(client, puts, put, AT_ONCE)
+
+    ratios = []
+    for name in range(rounds):
+        plain, indexed = await asyncio.gather(
+            putter(clients[0], name, has_terms=False), putter(clients[1], name, has_terms=True)
+        )
+        tell(f"plain {1000 * plain:.0f} us, with two terms {1000 * indexed:.0f} us")
+        ratios.append(indexed / plain)
+        clients.reverse()
+    tell(f"a PUT with two terms, median: {statistics.median(ratios):.2f} times a plain one")
+
+
+async def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    for name, default in {"keys": 100_000, "queries": 200, "rounds": 5, "puts": 2000}.items():
+        parser.add_argument(f"--{name}", type=int, default=default)
+    options, clients = parser.parse_args(), []
+    async with AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        for name in "ab" if options.rounds else "a":
+            cluster = LocalCluster(directory / name, nodes=3, base_port=free_base_port(3))
+            await stack.enter_async_context(cluster)
+            clients.append(await stack.enter_async_context(Client(cluster.urls)))
+        if options.rounds:
+            await writing(clients, options.rounds, options.puts)
+        if options.keys:
+            await finding(clients[0], options.keys, options.queries)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
