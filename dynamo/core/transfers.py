@@ -1,13 +1,14 @@
-"""What `dynamo import` and `dynamo export` exchange with a node, besides bulk requests."""
+"""What `dynamo import` and `dynamo export` exchange with a node, and the console for Redis keys."""
 
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import Add, Assign, Delete, Operation, SetText, Touch
+from dynamo.core.datatypes.operations import Add, Assign, Delete, Operation, Remove, SetText, Touch
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
+from dynamo.errors import BadRequest
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
@@ -64,6 +65,36 @@ class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
         )
         steps = (Delete(), fill) if self.replaces else (fill,)
         return steps if at_ms is None else (*steps, Touch(at_ms))
+
+
+class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
+    """One change of a key of Redis clients, which keeps its expiry.
+
+    Attributes:
+        set: the text of a string that exists, or of `field`.
+        field: of a hash; without `set` it is removed.
+        add, remove: a member of a set.
+    """
+
+    set: str | None = None
+    field: str | None = None
+    add: str | None = None
+    remove: str | None = None
+
+    def operation(self) -> Operation:
+        """Raises `BadRequest` unless the fields make exactly one."""
+        match self.set, self.field, self.add, self.remove:
+            case str(text), None, None, None:
+                return SetText(text.encode(), "present", keeps_expiry=True)
+            case str(text), str(field), None, None:
+                return Assign(Kind.HASH, {field.encode(): text.encode()})
+            case None, str(field), None, None:
+                return Remove(Kind.HASH, (field.encode(),))
+            case None, None, str(member), None:
+                return Add(Kind.SET, (member.encode(),))
+            case None, None, None, str(member):
+                return Remove(Kind.SET, (member.encode(),))
+        raise BadRequest("give one of set, field, add and remove, or both field and set")
 
 
 def redis_value_of(content: Content) -> RedisValue | None:

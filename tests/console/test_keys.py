@@ -294,3 +294,60 @@ async def test_the_time_left_is_shown_and_an_edit_keeps_it(tab, carts):
     await carts.put("gone", b"one", ttl_s=0.001)
     await tab.open("keys/shop/carts/gone")
     await tab.shows("has expired", "h1")
+
+
+async def test_keys_are_searched_as_one_types_and_a_bare_key_is_one_of_the_bucket(tab, client):
+    page, logins = tab.page, client.bucket("logins")
+    for key, (user, age) in {"a:1": ("ann", 9), "a:2": (MARKUP, 10), "b:1": ("anna", 30)}.items():
+        entries = {"user_bin": user, "age_int": age}
+        await logins.put(key, b"four", content_type="text/plain", indexes=entries, ttl_s=7000)
+    keys = page.locator(".found tbody th")
+    await tab.open("keys")
+    await tab.click("logins")
+    await tab.shows("3 keys in bucket logins")
+    await page.get_by_label("Key begins with").press_sequentially("a:")
+    await expect(keys).to_have_text(["a:1", "a:2"])
+    await expect(page.locator(".found tbody tr").first).to_have_text("a:1text/plain4 B1.9 h")
+    await page.get_by_label("Find by").select_option("index")
+    await page.get_by_label("Field").fill("user_bin")
+    await tab.shows(MARKUP, ".found")
+    await page.get_by_label("Term").fill("ann")
+    await expect(keys).to_have_text(["a:1", "b:1"])
+    await page.get_by_label("Field").fill("age_int")
+    await tab.shows("Type an integer")
+    await page.get_by_label("Term").fill("10")
+    await page.get_by_label("Up to").fill("100")
+    await expect(keys).to_have_text(["a:2", "b:1"])
+    await page.get_by_label("Bucket/key").fill("b:1")
+    await tab.click("Look up")
+    await tab.shows("logins/b:1 has one value", "h1")
+
+
+async def test_a_user_without_the_grant_for_queries_searches_by_a_list(tab, client):
+    tab.excused = ["403"]
+    await client.bucket("herbs").put_many({"mint": b"", "dill": b"", "mace": b""})
+    await tab.page.route("**/index/**", lambda route: route.fulfill(status=403))
+    await tab.open("keys")
+    await tab.click("herbs")
+    await tab.page.get_by_label("Key begins with").fill("m")
+    await expect(tab.page.locator(".found tbody th")).to_have_text(["mace", "mint"])
+
+
+async def test_a_type_of_maps_is_created_and_a_map_is_changed_by_an_operation(tab, client):
+    page = tab.page
+    await tab.open("keys")
+    await page.get_by_text("Create a bucket type").click()
+    await page.get_by_label("Name").fill("maps")
+    await page.get_by_label("datatype").select_option("Maps")
+    await tab.click("Create…")
+    await tab.confirm("Create")
+    url = f"{tab.url}/types/maps/buckets/b/datatypes/k"
+    await page.request.post(f"{url}?w=all", data={"update": {"city_register": "Oslo"}})
+    await tab.open("keys/maps/b/k")
+    await page.get_by_label("Operation").select_option("Add to a counter")
+    await page.get_by_label("Name").fill("visits")
+    await page.get_by_label("Number").fill(str(2**53 + 1))
+    await tab.click("Add to a counter…")
+    await tab.confirm("Change")
+    changed = (await (await page.request.get(url)).json())["value"]
+    assert changed == {"city_register": "Oslo", "visits_counter": 2**53 + 1}

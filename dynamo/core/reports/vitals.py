@@ -64,6 +64,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
         unreached: the members that it cannot reach.
         recent: counts of the last five minutes, or since its start.
         requests_s: requests a second in the last minute.
+        cpu_cores: how much of one core its process used in the last minute; null before 0.3.0.
+        memory_bytes: resident, without the cached pages of its data; likewise.
         keys: of how many it holds a replica that is no tombstone; null while it counts them, and
             from version 0.1.0.
         held_bytes: the size of its data.
@@ -89,6 +91,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
     recent: Counts = Counts()
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
+    cpu_cores: Amount | None = None
+    memory_bytes: Whole | None = None
     keys: Whole | None = None
     held_bytes: Whole
     room_bytes: Whole

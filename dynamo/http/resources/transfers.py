@@ -6,11 +6,11 @@ import msgspec
 
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
-from dynamo.core.datatypes.operations import Update
+from dynamo.core.datatypes.operations import Add, Assign, Update
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.transfers import Limits, RedisKey, RedisWrite, redis_value_of
-from dynamo.errors import BadRequest, LevelTooLow
+from dynamo.core.transfers import Limits, RedisEdit, RedisKey, RedisWrite, redis_value_of
+from dynamo.errors import BadRequest, LevelTooLow, NotPresent
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import Parameters, parse_parameters
 from dynamo.http.paths import Target
@@ -62,6 +62,24 @@ class TransferRequests:
         update = Update(given.operations(self._api.cluster_ms()), is_atomic=True)
         results = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
         return CHANGED if given.replaces or results[0].number else _EXISTS
+
+    async def edit(self, request: Request, target: Target, query: str) -> Reply:
+        """POST of one change of a key of Redis clients."""
+        key, wanted, timeout_s = self._parsed(target, query)
+        body = await self._bodies.read(request)
+        if isinstance(body, Reply):
+            return body
+        try:
+            operation = msgspec.json.decode(body, type=RedisEdit).operation()
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+            raise BadRequest(f"not a change of a key: {error!s:.200}") from error
+        update = Update((operation,))
+        [result] = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
+        if result.refusal is not None:
+            raise BadRequest(result.reason)
+        if not (result.number or isinstance(operation, Add | Assign)):
+            raise NotPresent("there is no such key, field or member")
+        return CHANGED
 
     def _parsed(self, target: Target, query: str) -> tuple[Key, Parameters, float]:
         wanted = parse_parameters(query)

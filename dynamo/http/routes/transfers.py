@@ -14,7 +14,7 @@ from dynamo.http.openapi.answers import (
     shared,
 )
 from dynamo.http.openapi.parameters import READING, WRITING
-from dynamo.http.openapi.parts import FLAG, WHOLE, of, record
+from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, of, record
 from dynamo.http.routes.dumps import BINARY
 from dynamo.http.routes.route import BUCKETS, DATATYPES, Route
 
@@ -30,6 +30,15 @@ _LIMITS: Final = record(
         "level": of("The cluster's level.", WHOLE),
         "is_redis_database": of("Whether Redis clients use the bucket.", FLAG),
     },
+)
+
+_EDIT: Final = record(
+    "One of these, or both `field` and `set`.",
+    {},
+    set=of("The text of a string that exists, or of `field`.", TEXT),
+    field=of("A field of a hash; without `set` it is removed.", TEXT),
+    add=of("A new member of a set.", TEXT),
+    remove=of("A member to remove.", TEXT),
 )
 
 
@@ -83,4 +92,20 @@ def routes() -> Iterator[Route]:
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body={"required": True, "content": BINARY},
+    )
+    yield Route(
+        "POST",
+        f"{_BUCKET}/redis/{{key}}",
+        lambda on: on.transfers.edit,
+        "editRedisKey",
+        "Change a key of Redis clients, for the console; it keeps its expiry.",
+        {
+            **WITH_BODY,
+            "204": done("It is changed."),
+            "412": answer("What was to be replaced or removed is missing.", TEXT_BODY),
+        },
+        (*WRITING, *_ANY),
+        needs=(Permission.PUT,),
+        tag=DATATYPES,
+        body={"required": True, "content": {JSON: {"schema": _EDIT}}},
     )

@@ -6,12 +6,16 @@ that the operating system does not give is 0.
 
 import os
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dynamo.core.figures import Count, Figure, Gauge
+
 _LOAD_UNIT: Final = 256
 _STATM: Final = Path("/proc/self/statm")
+_RESIDENT, _SHARED = 1, 2
 
 Figures = dict[str, int | list[dict[str, int | str]]]
 
@@ -41,10 +45,27 @@ def machine_figures(data_dir: Path) -> Figures:
     }
 
 
+def process_figures() -> list[Figure]:
+    """CPU time from now on, and memory. Only a real process adds them, as they differ by run."""
+    before_s = time.process_time()
+    return [
+        Count("cpu_seconds", "CPU time of the process", lambda: time.process_time() - before_s),
+        Gauge(
+            "memory_own_bytes",
+            "resident memory of the process, without the cached pages of files",
+            lambda: resident_bytes() - _statm_bytes(_SHARED),
+        ),
+    ]
+
+
 def resident_bytes() -> int:
     """The memory that this process takes."""
+    return _statm_bytes(_RESIDENT)
+
+
+def _statm_bytes(column: int) -> int:
     with suppress(OSError, ValueError, IndexError):
-        return int(_STATM.read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(_STATM.read_bytes().split()[column]) * os.sysconf("SC_PAGE_SIZE")
     return 0
 
 

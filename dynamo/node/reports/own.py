@@ -61,6 +61,8 @@ class OwnReports:
             recent=recorder.counted(60 * RECENT_MIN)[0],
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
+            cpu_cores=recorder.cpu_cores(60),
+            memory_bytes=int(recorder.read("memory_own_bytes")) or None,
             keys=keys and max(keys - int(recorder.read("tombstones_held")), 0),
             held_bytes=int(recorder.read("store_bytes")),
             room_bytes=int(recorder.read("store_free_bytes")),

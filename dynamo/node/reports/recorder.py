@@ -24,6 +24,7 @@ class _Sample(NamedTuple):
     at_s: float
     totals: Mapping[str, int]
     latencies: Latencies
+    cpu_s: float = 0.0
 
     def since(self, before: "_Sample") -> Counts:
         return Counts(**{name: n - before.totals.get(name, 0) for name, n in self.totals.items()})
@@ -67,7 +68,7 @@ class Recorder(Part):
 
     def _sample(self) -> _Sample:
         totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
-        return _Sample(self._clock_s(), totals, self.latencies())
+        return _Sample(self._clock_s(), totals, self.latencies(), self.read("cpu_seconds"))
 
     def latencies(self) -> Latencies:
         """The latencies of the last minute."""
@@ -85,9 +86,19 @@ class Recorder(Part):
     def counted(self, period_s: float) -> tuple[Counts, float]:
         """The counts since the first sample within a period, and the seconds since then."""
         now = self._sample()
-        within = (sample for sample in self._samples if now.at_s - sample.at_s <= period_s)
-        first = next(within, self._samples[-1])
+        first = self._first_since(now.at_s - period_s)
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
+
+    def cpu_cores(self, period_s: float) -> float | None:
+        """The CPU time for each second of the same period; None if there is no such figure."""
+        if not self.has("cpu_seconds"):
+            return None
+        first = self._first_since(self._clock_s() - period_s)
+        took_s = max(self._clock_s() - first.at_s, _STEP_S_MIN)
+        return round((self.read("cpu_seconds") - first.cpu_s) / took_s, 3)
+
+    def _first_since(self, at_s: float) -> _Sample:
+        return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
 
     def stalled_s(self) -> float:
         """For how long every call has found writes queued, and no new commit."""

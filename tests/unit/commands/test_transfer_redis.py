@@ -7,7 +7,7 @@ import pytest
 from dynamo import Client, Value
 from dynamo.commands.transfer.requests import Requests
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving
+from tests.unit.http.talk import serving, talking
 from tests.unit.resp.talk import door
 
 
@@ -73,3 +73,30 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
     done = await imported(at, tmp_path, line("a", 1) + line("b", [1], "application/riak_set"))
     assert "skipped 2 keys with another value" in done.stdout
     assert await at.ask("MGET", "a", "b") == [b"first", b"first"]
+
+
+async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
+    async with door() as redis, talking(redis.node) as talk:
+        ask = redis.talk.ask
+
+        async def edit(key, body):
+            return (await talk.ask("POST", f"/types/redis/buckets/0/redis/{key}", (), body)).status
+
+        await ask("SET", "text", "old", "EX", "3600")
+        await ask("HSET", "hash", "a", "1", "b", "2")
+        await ask("SADD", "set", "a")
+        for key, body, status in [
+            ("text", b'{"set":"new"}', 204),
+            ("hash", b'{"field":"a","set":""}', 204),
+            ("hash", b'{"field":"b"}', 204),
+            ("set", b'{"add":"b"}', 204),
+            ("set", b'{"remove":"a"}', 204),
+            ("set", b'{"remove":"a"}', 412),
+            ("gone", b'{"set":"x"}', 412),
+            ("text", b'{"add":"x"}', 400),
+            ("set", b'{"add":"x","set":"y"}', 400),
+            ("set", b'{"add":"\xff"}', 400),
+        ]:
+            assert await edit(key, body) == status, body
+        assert (await ask("GET", "text"), await ask("TTL", "text") > 0) == (b"new", True)
+        assert (await ask("HGETALL", "hash"), await ask("SMEMBERS", "set")) == ([b"a", b""], [b"b"])

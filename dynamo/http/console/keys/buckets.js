@@ -1,4 +1,4 @@
-// The buckets of a type, and a page of the keys of one.
+// The buckets of a type, beside the keys of one.
 
 import { answer, askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
@@ -6,64 +6,75 @@ import { byName, many } from "../lib/format.js";
 import { readNames, url } from "../lib/http.js";
 import { bucketsPath, keysPath } from "../lib/names.js";
 import { card, heading, keyLink, without } from "../lib/widgets.js";
+import { keySearch } from "./search.js";
 import { bucketTypes } from "./types.js";
 
 const PAGE = 50;
 const NAMES_MAX = 1000;
 
 // Not in the address: a list of keys is much work, which a link on another site must not cause.
-const chosen = { bucket_type: "default", bucket: null, keys: PAGE, buckets: PAGE };
+const chosen = { bucket_type: "default", bucket: null, buckets: PAGE };
 
 function choose(changes) {
   Object.assign(chosen, changes);
   redraw();
 }
 
-export function bucketLists({ mayWrite }) {
+/** On a narrow screen, and below many buckets, the search would open out of sight. */
+function chooseBucket(bucket) {
+  choose({ bucket });
+  requestAnimationFrame(() =>
+    document.querySelector(".search")?.scrollIntoView({ block: "nearest" }),
+  );
+}
+
+export const chosenBucket = ({ bucket_type, bucket } = chosen) =>
+  bucket == null ? null : { bucket_type, bucket };
+
+export function bucketLists({ mayWrite, health }) {
   const { bucket_type, bucket } = chosen;
   const bucketButton = (name) =>
     h(
       "button.link",
       {
         "aria-pressed": String(name === bucket),
-        onclick: () => choose({ bucket: name, keys: PAGE }),
+        onclick: () => chooseBucket(name),
       },
       h("bdi", name),
     );
   return h(
     "div.thirds.top",
-    bucketTypes(bucket_type, mayWrite, (name) =>
-      choose({ bucket_type: name, bucket: null, buckets: PAGE }),
+    h(
+      "div.column",
+      bucketTypes(bucket_type, mayWrite, (name) =>
+        choose({ bucket_type: name, bucket: null, buckets: PAGE }),
+      ),
+      bucketList(bucketButton),
     ),
-    nameList("bucket", `of type ${bucket_type}`, bucketsPath(bucket_type), bucketButton),
-    bucket == null
-      ? hotKeys()
-      : nameList("key", `in ${bucket}`, keysPath(chosen), (key) =>
-          keyLink({ bucket_type, bucket, key }, key),
-        ),
+    bucket == null ? h("div.wide", hotKeys()) : keySearch(chosenBucket(), health.level, firstKey()),
   );
 }
 
-function nameList(noun, where, path, show) {
-  const field = `${noun}s`;
-  const count = chosen[field];
-  const entry = answer(path, { stamp: count, load: () => readNames(path, field, count) });
-  const more = () => choose({ [field]: Math.min(4 * count, NAMES_MAX) });
-  return card(`The ${field} ${where}`, entry, ({ names, hasMore }) => [
-    heading(`${hasMore ? `${names.length} of the ${field}` : many(names.length, noun)} ${where}`),
+function bucketList(show) {
+  const { bucket_type, buckets: count } = chosen;
+  const [path, where] = [bucketsPath(bucket_type), `of type ${bucket_type}`];
+  const entry = answer(path, { stamp: count, load: () => readNames(path, "buckets", count) });
+  const more = () => choose({ buckets: Math.min(4 * count, NAMES_MAX) });
+  return card(`The buckets ${where}`, entry, ({ names, hasMore }) => [
+    heading(
+      `${hasMore ? `${names.length} of the buckets` : many(names.length, "bucket")} ${where}`,
+    ),
     names.length
       ? h(
           "ul.picks",
           names.toSorted(byName).map((name) => h("li", { key: name }, show(name))),
         )
       : firstKey(),
-    noun === "bucket" &&
-      names.length > 0 &&
-      h("p.note", "Choose a bucket to list its keys. Listing puts load on all nodes."),
+    names.length > 0 && chosen.bucket == null && h("p.note", "Choose a bucket to search its keys."),
     h(
       "div.actions",
-      hasMore && count < NAMES_MAX && h("button", { onclick: more }, `More ${field}`),
-      h("button", { onclick: () => askAgain(path) }, `List ${field} again`),
+      hasMore && count < NAMES_MAX && h("button", { onclick: more }, "More buckets"),
+      h("button", { onclick: () => askAgain(path) }, "List buckets again"),
     ),
   ]);
 }

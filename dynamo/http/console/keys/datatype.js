@@ -7,15 +7,16 @@ import { send } from "../lib/http.js";
 import { objectPath } from "../lib/names.js";
 import { caveat, heading } from "../lib/widgets.js";
 import { confirmDelete } from "./changes.js";
+import { operationForm } from "./operations.js";
 import { isAlive, opened, shownLines, timeLeft } from "./values.js";
 
-const NAMES = { gset: "grow-only set", hll: "HyperLogLog" };
+export const KIND_NAMES = { gset: "grow-only set", hll: "HyperLogLog" };
 
 /** What the key holds, such as "set"; nothing if it has no value or a plain one. */
 export function datatypeOf({ siblings }) {
   const values = siblings.filter(isAlive);
   const kind = values.every((value) => value.datatype) && values[0]?.datatype;
-  return NAMES[kind] ?? kind;
+  return KIND_NAMES[kind] ?? kind;
 }
 
 export function datatypeView({ name, mayWrite }, key, reload) {
@@ -26,6 +27,7 @@ export function datatypeView({ name, mayWrite }, key, reload) {
   const target = { name, key, values: [value], onChanged: reload };
   return h(
     "section",
+    { key: objectPath(name) },
     heading("The value", isMerged && `merged from ${many(key.siblings.length, "version")}`),
     value &&
       h(
@@ -38,10 +40,14 @@ export function datatypeView({ name, mayWrite }, key, reload) {
         ),
       ),
     isMerged && caveat(entry),
+    value && operationForm(target, key.siblings.find(isAlive).datatype, value, mayWrite),
     h(
-      "button.danger",
-      { disabled: !mayWrite, onclick: () => confirmDelete(target) },
-      "Delete the key…",
+      "div.actions",
+      h(
+        "button.danger",
+        { disabled: !mayWrite, onclick: () => confirmDelete(target) },
+        "Delete the key…",
+      ),
     ),
   );
 }

@@ -15,6 +15,15 @@ const CONFLICTS = {
   "Last write wins": { allow_mult: false, last_write_wins: true, dvv_enabled: false },
 };
 
+const DATATYPES = {
+  "": "Plain objects",
+  counter: "Counters",
+  set: "Sets",
+  gset: "Grow-only sets",
+  map: "Maps",
+  hll: "HyperLogLogs",
+};
+
 export function bucketTypes(current, mayWrite, choose) {
   const item = ({ name, active }) =>
     h(
@@ -58,6 +67,15 @@ function form(mayWrite) {
       ),
       h(
         "label",
+        "Keys hold (datatype)",
+        h(
+          "select",
+          { name: "datatype", onchange: onDatatype },
+          Object.entries(DATATYPES).map(([value, text]) => h("option", { value }, text)),
+        ),
+      ),
+      h(
+        "label",
         "Concurrent writes",
         h(
           "select",
@@ -71,11 +89,21 @@ function form(mayWrite) {
   );
 }
 
+/** A data type merges its siblings, so it has to keep them. */
+function onDatatype({ target }) {
+  const { conflicts } = target.form.elements;
+  conflicts.disabled = target.value !== "";
+  if (conflicts.disabled) conflicts.selectedIndex = 0;
+}
+
 function create(event) {
   event.preventDefault();
-  const { type, n_val, conflicts } = Object.fromEntries(new FormData(event.target));
+  const { type, n_val, datatype, conflicts } = Object.fromEntries(new FormData(event.target));
   const body = JSON.stringify({
-    props: { ...CONFLICTS[conflicts], n_val: Number(n_val) || undefined },
+    props: {
+      ...(datatype ? { datatype } : CONFLICTS[conflicts]),
+      n_val: Number(n_val) || undefined,
+    },
   });
   activate(type, "Create", [
     {

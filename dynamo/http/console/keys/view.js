@@ -5,7 +5,7 @@ import { h } from "../lib/dom.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, heading, keyField, sign } from "../lib/widgets.js";
-import { bucketLists } from "./buckets.js";
+import { bucketLists, chosenBucket } from "./buckets.js";
 import { datatypeOf, datatypeView } from "./datatype.js";
 import { editor } from "./editor.js";
 import { hasExpired, isAlive } from "./values.js";
@@ -14,7 +14,7 @@ export function keysView(page) {
   const { name, health } = page;
   const path = name && `/admin/copies/${shortPath(name)}`;
   const reload = () => askAgain(path);
-  const field = keyField("keys", name, "Look up", reload);
+  const field = keyField("keys", name, "Look up", reload, name ?? chosenBucket());
   if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
   // Never polled: a write must replace only the values that its author has looked at.
   const entry = answer(path);

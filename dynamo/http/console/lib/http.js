@@ -60,8 +60,8 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
 export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();
 
 /** The first names of a streamed list. To leave the stream ends the listing in the cluster. */
-export async function readNames(path, field, namesMax) {
-  const response = await send({ path: `${path}?${field}=stream` });
+export async function readNames(path, field, namesMax, query = "") {
+  const response = await send({ path: `${path}?${field}=stream${query}` });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let names = [];
   let text = "";

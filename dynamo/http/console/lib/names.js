@@ -33,10 +33,13 @@ const isTyped = (name) => name.bucket_type !== "default";
 const parts = (name) => [name.bucket_type, name.bucket, name.key].slice(isTyped(name) ? 0 : 1);
 
 export const label = (name) => parts(name).join("/");
+export const bucketLabel = (name) =>
+  `${name.bucket_type === "redis" ? "database" : "bucket"} ${name.bucket}`;
 export const shortPath = (name) => parts(name).map(encode).join("/");
 export const bucketsPath = (type) =>
   (type === "default" ? "" : `/types/${encode(type)}`) + "/buckets";
-export const keysPath = (name) => `${bucketsPath(name.bucket_type)}/${encode(name.bucket)}/keys`;
+export const bucketPath = (name) => `${bucketsPath(name.bucket_type)}/${encode(name.bucket)}`;
+export const keysPath = (name) => `${bucketPath(name)}/keys`;
 export const objectPath = (name) => `${keysPath(name)}/${encode(name.key)}`;
 
 /** The inverse of `shortPath`, from its parts; null if they name no key. */
@@ -48,9 +51,11 @@ export function fromParts(encoded) {
 
 /**
  * What a user typed: a `label`, or the encoded path of an object. Keys may have slashes, so a label
- * of three parts begins with a bucket type only if that is among `types`.
+ * of three parts begins with a bucket type only if that is among `types`. A text without a
+ * slash is a key of the bucket `within`.
  */
-export function fromField(text, types) {
+export function fromField(text, types, within) {
+  if (within && /^[^/]+$/.test(text)) return { ...within, key: text };
   const path = /^(?:\/types\/([^/]+))?\/buckets\/([^/]+)\/keys\/([^/]+)$/.exec(
     text.replaceAll("+", " "),
   );

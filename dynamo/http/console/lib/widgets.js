@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { listed, percent } from "./format.js";
 import { readJson } from "./http.js";
-import { forField, fromField, label, shortPath } from "./names.js";
+import { bucketLabel, forField, fromField, label, shortPath } from "./names.js";
 
 /** Each tone has a shape as well as a colour. */
 const SHAPES = { ok: "●", warn: "▲", bad: "■", changing: "◐" };
@@ -65,12 +65,13 @@ async function typeNames() {
 }
 
 /** The field for a key; `onSame` is called if it names the key that is shown already. */
-export function keyField(view, name, action, onSame) {
+export function keyField(view, name, action, onSame, within = name) {
   const onsubmit = async (event) => {
     event.preventDefault();
     const { find } = event.target.elements;
     if (name && find.value === forField(name)) return onSame();
-    const found = fromField(find.value, find.value.split("/").length > 2 ? await typeNames() : []);
+    const types = find.value.split("/").length > 2 ? await typeNames() : [];
+    const found = fromField(find.value, types, within);
     find.setCustomValidity(found ? "" : "Write bucket/key, or type/bucket/key");
     if (!find.reportValidity()) return;
     if (name && shortPath(name) === shortPath(found)) onSame();
@@ -89,7 +90,7 @@ export function keyField(view, name, action, onSame) {
   return h(
     "form.fields",
     { onsubmit },
-    h("label", "Bucket/key", input),
+    h("label", "Bucket/key", within && [", or a key in ", h("bdi", bucketLabel(within))], input),
     h("button.primary", action),
   );
 }

@@ -90,7 +90,9 @@ function tombstones(each, nowMs, silent) {
     .map(([reason, count]) => [reason === "settling" ? SETTLING : reason, number(count)]);
   const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
   if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
-  const uncounted = held ? "Some tombstones wait" : "No tombstone waits";
+  const expiredKeys = reports.map((report) => report.expired).filter((one) => one.keys);
+  const others = expiredKeys.length ? "Expired keys wait" : "No tombstone waits";
+  const uncounted = held ? "Some tombstones wait" : others;
   return [
     h(
       "h2",
@@ -98,7 +100,7 @@ function tombstones(each, nowMs, silent) {
       " to be collected",
     ),
     owned > 0 && facts(rows),
-    expired(reports.map((report) => report.expired).filter((one) => one.keys)),
+    expired(expiredKeys),
     h(
       "p.note",
       "A delete leaves a tombstone until every node has confirmed that it holds no older value.",

@@ -8,7 +8,16 @@ import { columns, heading, meter, nodeState, prose, sign } from "../lib/widgets.
 const ROWS_MAX = 12;
 const ROWS_FOLDED = 8;
 
-const FIGURES = ["Requests", "Partitions", "Data", "Read p99", "Write p99", "Hints"];
+const FIGURES = [
+  "Requests",
+  "CPU",
+  "Memory",
+  "Partitions",
+  "Data",
+  "Read p99",
+  "Write p99",
+  "Hints",
+];
 
 /** Receivers are not in trouble, and may be folded away: when one node leaves, all others receive. */
 const RANKS = { silent: 0, trouble: 1, receiving: 2, member: 3, gateway: 3 };
@@ -127,7 +136,12 @@ function nodeRows(one, health) {
       h("td", nodeState(one, health.verdict) || sign("ok", "up")),
       figures([one], health),
     ),
-    isOpen && h("tr.details", { key: `${node} ` }, h("td.whole", { colspan: 9 }, details(one))),
+    isOpen &&
+      h(
+        "tr.details",
+        { key: `${node} ` },
+        h("td.whole", { colspan: 3 + FIGURES.length }, details(one)),
+      ),
   ];
 }
 
@@ -158,14 +172,25 @@ function figures(nodes, health) {
     const ms = Math.max(...all.map((vitals) => vitals.latencies[field]));
     return ms ? latency(ms) : "–";
   };
+  // Versions before 0.3.0 tell neither CPU nor memory.
+  const total = (field, show) =>
+    all.some((vitals) => vitals[field] == null) ? "–" : show(sum(all, (vitals) => vitals[field]));
   return [
     rate(sum(all, (vitals) => vitals.requests_s)),
+    total("cpu_cores", (cores) => `${number(100 * cores)}%`),
+    total("memory_bytes", size),
     number(sum(nodes, (one) => one.partitions)),
     [`${size(held)} of ${size(whole)}`, meter(held / (whole || 1))],
     p99("get_p99_ms"),
     p99("put_p99_ms"),
     number(sum(all, (vitals) => sum(vitals.hints, (kept) => kept.hints))),
-  ].map((content, at) => h("td.num", { "data-name": FIGURES[at].toLowerCase() }, content));
+  ].map((content, at) =>
+    h(
+      "td.num",
+      { "data-name": FIGURES[at].replace(/^[A-Z](?=[a-z])/, (first) => first.toLowerCase()) },
+      content,
+    ),
+  );
 }
 
 function absence(nodes, health) {

@@ -2,6 +2,7 @@ from functools import partial
 
 from dynamo.core.figures import Gauge
 from dynamo.core.reports.vitals import Counts
+from dynamo.node.reports.machine import process_figures
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.stats import Stats
 from tests.unit.http.nodes import running
@@ -19,8 +20,18 @@ def test_a_disk_is_stalled_only_while_writes_wait_and_none_is_stored():
     assert seen == [0, 0, 0, 0, 2, 4, 0]
 
 
+def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_figure():
+    now = {"s": 0, "cpu_seconds": 0}
+    recorder = Recorder(Stats(int), lambda: now["s"], int)
+    assert recorder.cpu_cores(60) is None
+    recorder.watch([Gauge("cpu_seconds", "", lambda: now["cpu_seconds"])])
+    now.update(s=20, cpu_seconds=5)
+    assert recorder.cpu_cores(60) == 0.25
+
+
 async def test_every_figure_that_the_reports_read_by_name_exists():
     async with running() as node, talking(node) as talk:
+        node.statistics.add(process_figures())
         names = set()
         node.reports.recorder.read = lambda name: names.add(name) or 0
         await talk.get("/admin/health")

@@ -1,0 +1,103 @@
+// The form that changes a data type, or a key of Redis clients. It sends one operation, so what
+// others change meanwhile stays.
+
+import { confirmChange } from "../lib/confirm.js";
+import { h, redraw } from "../lib/dom.js";
+import { bucketPath, encode, label } from "../lib/names.js";
+
+const text = JSON.stringify;
+const named = (name, json) => `{${text(name)}:${json}}`;
+const inMap = (kind, json) => (name, value) =>
+  named("update", named(`${name}_${kind}`, json(value)));
+const integer = (digits) => String(BigInt(digits)); // a number would be rounded
+
+const ADD = { "Add a member": [["Member"], (member) => text({ add: member })] };
+const REMOVE = { "Remove a member": [["Member"], (member) => text({ remove: member })] };
+
+/** For each kind its operations: the labels of their inputs, and what makes a body of these. */
+const OPERATIONS = {
+  counter: { "Add a number": [["Number"], (n) => named("increment", integer(n))] },
+  set: { ...ADD, ...REMOVE },
+  gset: ADD,
+  hll: ADD,
+  map: {
+    "Set a register": [["Name", "Text"], inMap("register", text)],
+    "Add to a counter": [["Name", "Number"], inMap("counter", integer)],
+    "Add to a set": [["Name", "Member"], inMap("set", (add) => text({ add }))],
+    "Remove from a set": [["Name", "Member"], inMap("set", (remove) => text({ remove }))],
+    "Enable a flag": [["Name"], inMap("flag", () => text("enable"))],
+    "Disable a flag": [["Name"], inMap("flag", () => text("disable"))],
+    "Remove a field": [["Field, as shown"], (field) => text({ remove: field })],
+  },
+  string: { "Replace the text": [["New value"], (set) => text({ set })] },
+  hash: {
+    "Set a field": [["Field", "Text"], (field, set) => text({ field, set })],
+    "Remove a field": [["Field"], (field) => text({ field })],
+  },
+};
+
+let chosen = null;
+
+/** `value` is as `opened` returns it. */
+export function operationForm({ name, onChanged }, kind, value, mayWrite) {
+  const operations = OPERATIONS[kind];
+  if (!operations) return null;
+  const action = Object.hasOwn(operations, chosen) ? chosen : Object.keys(operations)[0];
+  const [labels, bodyOf] = operations[action];
+  const isRedis = name.bucket_type === "redis";
+  const resource = isRedis ? "redis" : name.bucket_type === "default" ? "counters" : "datatypes";
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const given = new FormData(event.target).getAll("given");
+    const body = resource === "counters" ? integer(given[0]) : bodyOf(...given);
+    const path = `${bucketPath(name)}/${resource}/${encode(name.key)}`;
+    confirmChange({
+      title: `Change ${label(name)}?`,
+      explanation: h(
+        "p",
+        kind === "string" ? "A write made since you looked is replaced, too. " : "The rest stays. ",
+        isRedis ? "The key keeps its expiry." : "If the bucket has a TTL, it begins anew.",
+      ),
+      requests: [{ method: "POST", path, headers: [["Content-Type", "application/json"]], body }],
+      action: "Change",
+      onDone() {
+        onChanged();
+        return "Changed.";
+      },
+    });
+  };
+  const onchange = (event) => {
+    chosen = event.target.value;
+    redraw();
+  };
+  const option = (one) => h("option", { selected: one === action }, one);
+  return h(
+    "form.editor",
+    { onsubmit },
+    kind === "string" &&
+      value.text == null &&
+      h("p.note", "What is stored cannot be edited here, only replaced."),
+    h(
+      "fieldset.fields",
+      { disabled: !mayWrite },
+      Object.keys(operations).length > 1 &&
+        h("label", "Operation", h("select", { onchange }, Object.keys(operations).map(option))),
+      labels.map((one) => input(one, kind === "string" && (value.text ?? ""))),
+      h("button.primary", `${action}…`),
+    ),
+    !mayWrite && h("p.note", "You may look, not change."),
+  );
+}
+
+function input(title, stored) {
+  const common = { name: "given", spellcheck: "false", autocomplete: "off" };
+  if (stored !== false)
+    return h("label.whole", title, h("textarea", { ...common, rows: 4, value: stored }));
+  const pattern = title === "Number" && "-?[0-9]+";
+  return h(
+    "label",
+    { key: title },
+    title,
+    h("input", { ...common, required: title !== "Text", pattern, title: pattern && "An integer" }),
+  );
+}

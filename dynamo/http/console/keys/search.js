@@ -1,0 +1,205 @@
+// The keys of one bucket, found by their beginning or by an index, a page at a time.
+
+import { answer } from "../lib/answers.js";
+import { h, redraw } from "../lib/dom.js";
+import { duration, many, size } from "../lib/format.js";
+import { readJson, readNames, send } from "../lib/http.js";
+import { asHeader, bucketLabel, bucketPath, encode, keysPath } from "../lib/names.js";
+import { caveat, columns, heading, keyLink } from "../lib/widgets.js";
+import { KIND_NAMES } from "./datatype.js";
+
+const PAGE = 50;
+const PAGES_MAX = 20;
+const TYPING_MS = 200;
+
+/** Above all text. A range from a text to the text with this has all that begin with it. */
+const END = "%FF";
+
+const NOTHING = { by: "key", prefix: "", field: "", first: "", last: "" };
+
+let search = null;
+
+function searchIn(bucket) {
+  const id = bucketPath(bucket);
+  // `asked` follows `typed` after a pause, and `rows` stay until those of the next search are here.
+  if (search?.id !== id) search = { id, typed: NOTHING, asked: NOTHING, pages: 1, look: 0 };
+  return search;
+}
+
+function type(changes, afterMs = TYPING_MS) {
+  const mine = search;
+  mine.typed = { ...mine.typed, ...changes };
+  clearTimeout(mine.timer);
+  mine.timer = setTimeout(() => change({ asked: mine.typed, pages: 1 }, mine), afterMs);
+  redraw();
+}
+
+function change(changes, of = search) {
+  Object.assign(of, changes);
+  redraw();
+}
+
+export function keySearch(bucket, level, whenEmpty) {
+  const { typed, asked, pages, look } = searchIn(bucket);
+  const where = `in ${bucketLabel(bucket)}`;
+  const lack = asked.by === "index" && lacking(asked);
+  const entries = lack ? [] : pagesOf(bucket, asked, level);
+  const { data, error } = entries.at(-1) ?? {};
+  if (lack || entries[0].data || error)
+    search.rows = entries.flatMap((entry) => entry.data?.rows ?? []);
+  const rows = search.rows ?? [];
+  const isAll = asked.by === "key" && !asked.prefix;
+  const hasMore = !data || data.continuation || data.hasMore;
+  const counted = many(rows.length, isAll ? "key" : "match", isAll ? "keys" : "matches");
+  const title = !rows.length && !data ? "Keys" : hasMore ? `The first ${counted}` : counted;
+  return h(
+    "section.wide",
+    { key: search.id },
+    heading(h("span", { "aria-live": "polite" }, `${title} ${where}`)),
+    form(typed),
+    rows.length > 0 && table(bucket, rows),
+    lack ? h("p.note", lack) : (error || !rows.length) && caveat(entries.at(-1)),
+    data && !rows.length && (isAll ? whenEmpty : h("p.note", "No key matches.")),
+    (data?.hasMore || (data?.continuation && pages === PAGES_MAX)) &&
+      h("p.note", "There are more. Narrow the search to see them."),
+    !lack &&
+      h(
+        "div.actions",
+        (data ? data.continuation && pages < PAGES_MAX : pages > 1 && !error) &&
+          h("button", { onclick: () => data && change({ pages: pages + 1 }) }, "More keys"),
+        h("button", { onclick: () => change({ look: look + 1, pages: 1 }) }, "List keys again"),
+      ),
+  );
+}
+
+function form({ by, prefix, field, first, last }) {
+  const input = (label, name, value, placeholder) =>
+    h(
+      "label",
+      { key: name },
+      label,
+      h("input", {
+        type: "search",
+        value,
+        placeholder,
+        autocomplete: "off",
+        autocapitalize: "off",
+        spellcheck: "false",
+        oninput: (event) => type({ [name]: event.target.value }),
+      }),
+    );
+  const isNumber = /_int$/i.test(field);
+  return h(
+    "form.fields.search",
+    { role: "search", onsubmit: (event) => event.preventDefault() },
+    h(
+      "label",
+      "Find by",
+      h(
+        "select",
+        { onchange: (event) => type({ by: event.target.value }, 0) },
+        ["key", "index"].map((one) => h("option", { selected: one === by }, one)),
+      ),
+    ),
+    by === "key"
+      ? input("Key begins with", "prefix", prefix)
+      : [
+          input("Field", "field", field, "user_bin"),
+          input(isNumber || last ? "Term" : "Term begins with", "first", first),
+          input("Up to", "last", last, "optional"),
+        ],
+  );
+}
+
+/** What a search by index still needs; nothing if it can be sent. */
+function lacking({ field, first, last }) {
+  if (!/_(bin|int)$/i.test(field))
+    return "Type the field of an index. It ends in _bin for text, or in _int for integers.";
+  if (/_int$/i.test(field) && !(/^-?\d+$/.test(first) && /^(-?\d+)?$/.test(last)))
+    return "Type an integer as the term, and another one for a range.";
+  return "";
+}
+
+function queryPath({ by, prefix, field, first, last }) {
+  // No part of a path can be empty, or only dots.
+  const part = (text) => encode(text) + (/^\.{0,2}$/.test(text) ? "%00" : "");
+  const range = (from, to) => `${part(from)}/${to ? part(to) : encode(from) + END}`;
+  if (by === "key") return prefix ? `$key/${range(prefix)}` : "$bucket/_";
+  return `${encode(field)}/${/_int$/i.test(field) ? `${first}/${last || first}` : range(first, last)}`;
+}
+
+/** The answers for the pages that are shown. Each is asked for when the one before is here. */
+function pagesOf(bucket, asked, level) {
+  const first = `${search.id}/index/${queryPath(asked)}?return_terms=true&max_results=${PAGE}`;
+  const entries = [];
+  for (let path = first; path && entries.length < search.pages;) {
+    const entry = answer(path, {
+      stamp: search.look,
+      load: (at) => page(at, bucket, asked, level),
+    });
+    entries.push(entry);
+    path = entry.data?.continuation && `${first}&continuation=${encode(entry.data.continuation)}`;
+  }
+  return entries;
+}
+
+async function page(path, bucket, { by, prefix }, level) {
+  // Without the level or the grant for queries, a list finds the first keys in no order.
+  async function listed() {
+    const query = `&prefix=${encode(prefix)}`;
+    const { names, hasMore } = await readNames(keysPath(bucket), "keys", 4 * PAGE, query);
+    return { keys: names.filter((name) => name.startsWith(prefix)).sort(), hasMore };
+  }
+  const orListed = (error) =>
+    by === "key" && error.status === 403 ? listed() : Promise.reject(error);
+  const found = await (by === "key" && level < 3 ? listed() : readJson(path).catch(orListed));
+  const pairs = found.results?.flatMap(Object.entries) ?? found.keys.map((key) => [null, key]);
+  const facts = await factsOf(bucket, pairs).catch(() => []); // the user may list, but not read
+  return { ...found, rows: pairs.map(([term, key], at) => ({ term, key, ...facts[at] })) };
+}
+
+/** Kind, size and time left of each key, as a read shows them. */
+async function factsOf(bucket, pairs) {
+  if (!pairs.length) return [];
+  const keys = pairs.map(([, key]) => ({ key_base64: btoa(asHeader(key)) }));
+  const path = `${bucketPath(bucket)}/bulk/get`;
+  const response = await send({ path, method: "POST", body: JSON.stringify({ keys }) });
+  return (await response.json()).results.map(({ status, values = [] }) => {
+    const live = values.filter((value) => !value.deleted);
+    if (!live.length) return { kind: { 404: "gone", 413: "too large to list" }[status] };
+    const bytes = ({ value, value_base64 }) =>
+      value_base64 ? atob(value_base64).length : new Blob([value ?? ""]).size;
+    return {
+      kind: live.length > 1 ? `${live.length} siblings` : kindOf(live[0].content_type, bucket),
+      sizeBytes: live.reduce((total, value) => total + bytes(value), 0),
+      endsMs: Date.now() + 1000 * Math.max(...live.map((value) => value.ttl_s ?? Infinity)),
+    };
+  });
+}
+
+function kindOf(contentType, { bucket_type }) {
+  const [, datatype] = /^application\/riak_(\w+)$/.exec(contentType) ?? [];
+  if (datatype) return KIND_NAMES[datatype] ?? datatype;
+  const isString = bucket_type === "redis" && contentType === "application/octet-stream";
+  return isString ? "string" : contentType.split(";")[0];
+}
+
+function table(bucket, rows) {
+  const hasTerms = rows[0].term != null;
+  const left = (ms) => (ms === Infinity ? "" : ms > 0 ? duration(ms) : "expired");
+  const row = ({ term, key, kind, sizeBytes, endsMs }) =>
+    h(
+      "tr",
+      { key: JSON.stringify([term, key]) },
+      h("th", { scope: "row" }, keyLink({ ...bucket, key }, key)),
+      hasTerms && h("td", { "data-name": "term" }, h("bdi", term)),
+      h("td.muted", kind),
+      h("td.num", sizeBytes != null && size(sizeBytes)),
+      h("td.num", { "data-name": "expires in" }, endsMs != null && left(endsMs - Date.now())),
+    );
+  return h(
+    "table.stacking.found",
+    columns(["Key", ...(hasTerms ? ["Term"] : []), "Kind"], ["Size", "Expires in"]),
+    h("tbody", rows.map(row)),
+  );
+}
