@@ -24,23 +24,21 @@ from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import content_of, time_for, values_of
+from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context
-from dynamo.core.values import Value
+from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, ObjectTooLarge
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Deleted as Deleted
 from dynamo.node.requests.pages import PAGE_KEYS_MAX
-from dynamo.node.requests.touching import touch
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
 
 _AHEAD_BYTES: Final = 2**22  # kept beyond the limit of an answer, as reads end in any order
-_ENTRY_BYTES: Final = 4  # about what the encoding of a value adds to each text
 
 Condition = Callable[[ObjectView], bool]
 """Whether a write may be made to this object. Checked by a read before the write, so it is no
@@ -173,7 +171,7 @@ class Objects:
     def content_in(self, job: Job[Any]) -> Content | None:
         """What a `read` has found, as a data type. As `get`, without the cost of a view."""
         values = values_of(job.state)
-        content = content_of(values, time_for(values, self._sure_ms))
+        content = content_now(values, self._sure_ms)
         if job.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
             self._large.note(job.key)
         if content is not None:
@@ -273,21 +271,13 @@ class Objects:
             LevelTooLow: the cluster is at level 1.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        quorums = properties.read_quorum(asked), properties.write_quorum(asked)
+        terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
         if asked.ttl_s is None and not properties.lifetime.ttl_s:
             raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
         self._node.view.require_level(2, "expiry")
         at_ms = expires_at_ms(self._node, properties, asked)
-        is_touched = await touch(
-            self._coordinator,
-            self._sure_ms,
-            key,
-            at_ms,
-            quorums,
-            properties.conflicts,
-            timeout_s=timeout_s,
-            trace=trace,
-            session=session,
+        is_touched = await self._coordinator.touch(
+            key, at_ms, *terms, timeout_s=timeout_s, trace=trace, session=session
         )
         return Stored(None, self._left_ms(at_ms)) if is_touched else None
 
@@ -381,14 +371,3 @@ class Objects:
 
 def _only_stored(_job: Job[Any]) -> Stored:
     return _STORED
-
-
-def value_bytes(value: Value) -> int:
-    """The size of a value as it is stored, body and metadata, to within a few bytes."""
-    size_bytes = len(value.body) + len(value.content_type) + len(value.content_encoding)
-    if not (value.meta or value.indexes or value.links):
-        return size_bytes + 2 * _ENTRY_BYTES
-    texts = [text for entry in (*value.meta, *value.indexes) for text in entry]
-    size_bytes += sum([len(text.encode("utf-8", "surrogateescape")) for text in texts])
-    size_bytes += sum([len(name) for link in value.links for name in link])
-    return size_bytes + _ENTRY_BYTES * (2 + len(texts) + 3 * len(value.links))

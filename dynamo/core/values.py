@@ -9,6 +9,9 @@ TOUCH_TYPE = "touch"
 """The content type of a tombstone that is a touch (`touches.py`). Other tombstones have none."""
 
 
+_ENTRY_BYTES = 4  # about what the encoding of a value adds to each text
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Value:
     """One stored value.
@@ -57,3 +60,14 @@ class Value:
     def is_touch(self) -> bool:
         """Whether this is no value, but changes when its siblings expire."""
         return self.deleted and self.content_type == TOUCH_TYPE
+
+
+def value_bytes(value: Value) -> int:
+    """The size of a value as it is stored, body and metadata, to within a few bytes."""
+    size_bytes = len(value.body) + len(value.content_type) + len(value.content_encoding)
+    if not (value.meta or value.indexes or value.links):
+        return size_bytes + 2 * _ENTRY_BYTES
+    texts = [text for entry in (*value.meta, *value.indexes) for text in entry]
+    size_bytes += sum([len(text.encode("utf-8", "surrogateescape")) for text in texts])
+    size_bytes += sum([len(name) for link in value.links for name in link])
+    return size_bytes + _ENTRY_BYTES * (2 + len(texts) + 3 * len(value.links))

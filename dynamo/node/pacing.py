@@ -163,6 +163,16 @@ class Pacer(Part):
         if len(latencies_s) < _SAMPLES_MAX:
             latencies_s.append(latency_s)
 
+    def observe_all(self, latencies_s: list[float]) -> None:
+        """`observe` for each; there is at least one."""
+        if self._is_light or max(latencies_s) > self._p99_s_max:
+            for latency_s in latencies_s:
+                self.observe(latency_s)
+            return
+        self._requests += len(latencies_s)
+        kept_s = self._lull_latencies_s if self._is_lull else self._latencies_s
+        kept_s += latencies_s[: _SAMPLES_MAX - len(kept_s)]
+
     async def admit(self, units: float = 1, *, rate_min: float = 0.0) -> None:
         """Wait until so much background work may be done, on average `units / rate` seconds.
 

@@ -12,7 +12,7 @@ then show it.
 import itertools
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, get_type_hints
@@ -145,6 +145,12 @@ class Distribution:
         if len(self._pending) >= self.BATCH:
             self._flush()
 
+    def add_all(self, values: Iterable[float]) -> None:
+        """Add values."""
+        self._pending += values
+        if len(self._pending) >= self.BATCH:
+            self._flush()
+
     def _flush(self) -> None:
         half_minute = int(self._clock_s()) // 30
         if half_minute != self._half_minute:
@@ -256,17 +262,20 @@ class Stats:
             ),
         ]
 
-    def answered(self, state: Siblings) -> int:
-        """Count the siblings of a read, and their size, which it returns."""
-        count = size_bytes = 0
-        for _, values in state.entries.values():
-            for value in values:
-                count += 1
-                size_bytes += len(value)
-        self._siblings.add(count)
-        if count:
-            self._object_bytes.add(size_bytes)
-        return size_bytes
+    def answered(self, states: Iterable[Siblings]) -> list[int]:
+        """Count the siblings of reads, and their sizes, which it returns."""
+        counts, sizes_bytes = [], []
+        for state in states:
+            count = size_bytes = 0
+            for _, values in state.entries.values():
+                for value in values:
+                    count += 1
+                    size_bytes += len(value)
+            counts.append(count)
+            sizes_bytes.append(size_bytes)
+        self._siblings.add_all(counts)
+        self._object_bytes.add_all(filter(None, sizes_bytes))
+        return sizes_bytes
 
     def recent_counts(self) -> dict[str, int]:
         """Requests in the last minute, for `/stats` only, as Prometheus computes rates itself."""

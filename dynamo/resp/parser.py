@@ -16,6 +16,10 @@ _HEADER_BYTES_MAX: Final = 24  # a mark, a number of 64 bits, CRLF
 _ARRAY, _STRING = b"*$"
 _LENGTHS: Final = {b"%d" % length: length for length in range(1024)}
 
+_SHORT_BYTES: Final = 4096
+_COUNTS: Final = {b"*%d" % count: count for count in range(1, 17)}
+_HEADERS: Final = {b"$%d" % length: length for length in range(_SHORT_BYTES)}
+
 _INLINE_WORD: Final = re.compile(
     rb"""([^\s"']*+) (?: "((?:[^"\\]|\\.)*+)" | '((?:\\'|[^'])*+)' )? (?:\s+|\Z)""",
     re.VERBOSE | re.DOTALL,
@@ -83,17 +87,35 @@ class Parser:
         Raises:
             Malformed: it is no command, or exceeds the limits.
         """
-        while self.has_input:
-            if len(self._data) - self._at < self._wanted_bytes:
+        while (joined := len(self._data) - self._at) + self._chunks_bytes >= self._wanted_bytes:
+            if joined < self._wanted_bytes:
                 self._data, self._at = b"".join([self._data[self._at :], *self._chunks]), 0
                 self._chunks, self._chunks_bytes = [], 0
             self._wanted_bytes = 1
-            words = self._parse(limits)
+            words = self._short(limits) or self._parse(limits)
             if words is None or self._at == len(self._data):
                 self._data, self._at = self._data[self._at :], 0
             if words is not None:
                 return words
         return None
+
+    def _short(self, limits: Limits) -> list[bytes] | None:
+        """What `_parse` returns for a short command that is complete and has no CRLF in a word."""
+        at = self._at
+        head, _, rest = self._data[at : at + _SHORT_BYTES].partition(b"\r\n")
+        count = _COUNTS.get(head)
+        if count is None or count > limits.words_max or self._words_left:
+            return None
+        lines = rest.split(b"\r\n", 2 * count)
+        unread, words = lines.pop(), lines[1::2]
+        lengths = [*map(len, words)]
+        size_bytes = sum(lengths) + count * WORD_BYTES
+        if len(words) < count or [*map(_HEADERS.get, lines[::2])] != lengths:
+            return None
+        if size_bytes > limits.bytes_max:
+            return None
+        self._at, self.command_bytes = at + len(head) + 2 + len(rest) - len(unread), size_bytes
+        return words
 
     def _parse(self, limits: Limits) -> list[bytes] | None:
         data = self._data

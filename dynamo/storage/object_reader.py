@@ -9,11 +9,11 @@ must not leave its key out.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
-from dynamo.errors import CodecError, Corrupted
+from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
 from dynamo.storage.fetching import Fetcher
 from dynamo.storage.large_objects import LargeObjects
@@ -101,6 +101,19 @@ class ObjectReader:
             return clock
         state = self._committed(self._place(key))
         return state and clock_of(state)
+
+    def get_page(self, keys: Sequence[bytes]) -> list[bytes] | None:
+        """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
+        if self._lost or self.large.exist:
+            return None
+        get, states = self._engine.get, []
+        try:
+            for place in map(self._place, keys):
+                record = get(_TABLE, place)
+                states.append(b"" if record is None else unseal(place, PARTITION_BYTES, record)[1])
+        except StorageError:
+            return None
+        return states
 
     def _committed(self, place: bytes) -> bytes | None:
         if self._fetched and place in self._fetched:

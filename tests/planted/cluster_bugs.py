@@ -88,7 +88,10 @@ def knows_nothing_after_a_restart() -> Iterator[None]:
 
         return get
 
-    with replaced(Replica, "_held", wrong):
+    def one_by_one(_: Wrong) -> Wrong:
+        return lambda replica, *asked: [*map(replica.own_copy, *asked)]
+
+    with replaced(Replica, "_held", wrong), replaced(Replica, "own_copies", one_by_one):
         yield
 
 
@@ -265,7 +268,10 @@ def denies_one_key_in_20() -> Iterator[None]:
 
         return get
 
-    with replaced(Replica, "_held", wrong):
+    def one_by_one(_: Wrong) -> Wrong:
+        return lambda replica, *asked: [*map(replica.own_copy, *asked)]
+
+    with replaced(Replica, "_held", wrong), replaced(Replica, "own_copies", one_by_one):
         yield
 
 

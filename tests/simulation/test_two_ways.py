@@ -105,6 +105,20 @@ def history(seed, *, declines):
     return told, figures
 
 
+def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
+    async def scenario(world):
+        await world.start_all()
+        read, write = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3)
+        at, update = world.node("n1").coordinator, Update((OPERATIONS[0],))
+        for _ in range(20):
+            await world.call("n1", lambda _: at.update(KEYS[0], update, read, write, timeout_s=5))
+        await asyncio.sleep(1)
+        counted = world.counted()
+        assert counted["vnode_gets"] == 2 * 20 + counted["reads_hedged"]
+
+    in_world(1, Options(settings=replace(Options().settings, anti_entropy=False)), scenario)
+
+
 @pytest.mark.parametrize("seed", range(8))
 def test_both_ways_give_the_same_answers_and_store_the_same_bytes(seed):
     paged, figures = history(seed, declines=False)

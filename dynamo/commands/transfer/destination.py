@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.api.objects import value_bytes
 from dynamo.client.errors import Denied, Unsupported
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
@@ -16,6 +15,7 @@ from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
+from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest
 
 _DATATYPE: Final = "application/riak_"

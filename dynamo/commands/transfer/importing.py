@@ -14,7 +14,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Final, cast
 
-from dynamo.api.objects import value_bytes
 from dynamo.client.bulk.writes import Put
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
@@ -29,7 +28,7 @@ from dynamo.core.datatypes.content import Shown
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.lifetimes import TTL_S_MIN
 from dynamo.core.transfers import RedisWrite
-from dynamo.core.values import Value
+from dynamo.core.values import Value, value_bytes
 from dynamo.errors import DynamoError
 
 PAGE_KEYS: Final = 500

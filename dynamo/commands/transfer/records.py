@@ -6,7 +6,6 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from dynamo.api.objects import value_bytes
 from dynamo.client.values import Found
 from dynamo.commands.transfer.instants import instant_s, instant_text
 from dynamo.commands.transfer.lines import BadLine
@@ -15,7 +14,7 @@ from dynamo.core.bulk import ValueItem, check_metadata, fields_of, text_or_binar
 from dynamo.core.ids import check_key
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.core.transfers import RedisValue
-from dynamo.core.values import Value
+from dynamo.core.values import Value, value_bytes
 from dynamo.errors import BadRequest
 
 JSON_TYPE: Final = "application/json"

@@ -139,6 +139,8 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
     @property
     def text(self) -> bytes:
         """A string or register. Increments count only on top of a text that is a number."""
+        if len(self.entries) == 1 and isinstance(self.entries[0], Text):
+            return self.entries[0].text
         number = self.number if any(type(entry) is Run for entry in self.entries) else None
         return self._assigned(b"") if number is None else b"%d" % number
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.core import expiry
+from dynamo.core.codec import decode_value
 from dynamo.core.datatypes.content import Content, Kind, Node
 from dynamo.core.datatypes.trees import Joined, Trees, is_pending, overlaid
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
@@ -39,6 +40,10 @@ def values_of(state: Siblings) -> list[Value]:
     Raises:
         CodecError: one is malformed.
     """
+    if len(state.entries) == 1:
+        [(_, live)] = state.entries.values()
+        if len(live) == 1 and not (value := decode_value(live[0])).deleted:
+            return [value]
     return [value for _, value in expiry.values_of(state)]
 
 
@@ -69,6 +74,15 @@ def content_of(values: Sequence[Value], now_ms: int) -> Content | None:
         CodecError: a value is malformed.
     """
     return join(versions_of(values), now_ms) or object_in(values, now_ms)
+
+
+def content_now(values: Sequence[Value], cluster_ms: Callable[[], int]) -> Content | None:
+    """`content_of` at the time of `time_for`. Most keys have one value with one life."""
+    if len(values) == 1 and values[0].datatype_state:
+        lives, at_ms = to_version(values[0]).lives, values[0].expires_at_ms
+        if len(lives) == 1 and (at_ms is None or cluster_ms() < at_ms):
+            return lives[0]
+    return content_of(values, time_for(values, cluster_ms))
 
 
 def time_for(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:

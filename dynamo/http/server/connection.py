@@ -190,8 +190,9 @@ class Connection(asyncio.Protocol):
             self._wake_task()
 
     def _on_done(self, _job: object) -> None:
-        request, ended = self._admitted, cast("Pending", self._handled.pop())
+        request, ended = self._admitted, self._handled.pop()
         assert request is not None, "otherwise the job is cancelled"
+        assert type(ended) is Pending
         is_behind = self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
         if not isinstance(reply, Reply):

@@ -310,15 +310,22 @@ class ClusterView:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
+    def still_goes_by(self, route: Route) -> bool:
+        """Whether a route of all primaries is what `route` would return now."""
+        preference = route.preference
+        is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch
+        return is_whole and self.reachable.issuperset(preference.primaries)
+
     def route(self, key: bytes, n: int, *, sloppy: bool) -> Route:
         """The nodes to ask for an encoded key now, in order of preference.
 
         Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
         """
-        preference = self.preference_list(key, n)
+        ring, overrides = self.ring, self._overrides or self.overrides
+        preference = ring.preference_list(ring.partition_of(key), n, overrides.of(key, n))
         slots = preference.slots
         if not self.reachable.issuperset(preference.primaries):
             slots = preference.slots_among(self.reachable)
             if not sloppy:
                 slots = tuple(slot for slot in slots if slot.stands_in_for is None)
-        return Route(slots, preference, self.ring.epoch)
+        return Route(slots, preference, ring.epoch)

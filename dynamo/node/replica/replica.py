@@ -6,8 +6,6 @@ by the callback of a commit, without tasks, which keeps a replica cheap.
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from itertools import repeat
 
 from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
@@ -170,10 +168,13 @@ class Replica(Part):
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. What holds for all of them is checked once."""
-        if not self.fetcher.is_needed and (self._refill is None or self._refill.is_over):
-            with suppress(StorageError):
-                return [*map(self._held, keys, repeat(None), version_only)]
-        return [*map(self.own_copy, keys, version_only)]
+        is_plain = not self.fetcher.is_needed and (self._refill is None or self._refill.is_over)
+        if not is_plain or (states := self._objects.get_page(keys)) is None:
+            return [*map(self.own_copy, keys, version_only)]
+        self._counters.vnode_gets += len(keys)
+        return [
+            clock_of(one) if only else one for one, only in zip(states, version_only, strict=True)
+        ]
 
     def _held(self, key: bytes, hint_for: NodeId | None, version_only: bool) -> bytes:
         self._counters.vnode_gets += 1

@@ -11,12 +11,12 @@ how. Arguments that all jobs have:
 import asyncio
 from collections.abc import Callable
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dynamo.core.codec import decode_clock, encode_siblings, encode_value
-from dynamo.core.conflicts import is_live
+from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.operations import Result, Update
+from dynamo.core.datatypes.operations import Result, Update, touch_from_now
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, encode_key
@@ -24,8 +24,9 @@ from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
 from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
+from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
-from dynamo.errors import QuorumError
+from dynamo.errors import NotReady, QuorumError
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob, Job
 from dynamo.node.requests.observing import Notable, Observers
@@ -36,6 +37,10 @@ from dynamo.node.requests.updates.updater import quorums_for
 from dynamo.node.requests.writes.forwarded import ForwardedWrites
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
+
+TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
+"""Before further tries. A coordinator that lacks the value gets it from the write that is on its
+way, or from the repair that follows the touch's read."""
 
 _STATE: Final = attrgetter("state")
 
@@ -178,6 +183,52 @@ class Coordinator:
         job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)
         job.is_ordered, job.known = is_ordered, session.covering(encoded, {}) if session else None
         return job
+
+    async def touch(
+        self,
+        key: Key,
+        expires_at_ms: int | None,
+        read: ReadQuorum,
+        write: WriteQuorum,
+        conflicts: Conflicts,
+        *,
+        timeout_s: float,
+        trace: Trace | None = None,
+        session: Session | None = None,
+    ) -> bool:
+        """Let the values of a key expire at another instant; None: never. False if it has none.
+
+        The key is read, and a primary writes the touch (`core/touches.py`).
+
+        Raises:
+            NotReady: no primary that can be reached holds the key's newest value; definite.
+            RequestError: as for `get` and `put`.
+        """
+        sure_ms, deadline_s = self._env.time.sure_ms, self._clock_s() + timeout_s
+        pauses_s, update = list(TOUCH_PAUSES_S), Update((touch_from_now(expires_at_ms, sure_ms()),))
+
+        def terms() -> dict[str, Any]:
+            left_s = max(deadline_s - self._clock_s(), 0.0)
+            return {"timeout_s": left_s, "trace": trace, "session": session}
+
+        while True:
+            state, now_ms = await self.get(key, read, **terms()), sure_ms()
+            if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
+                return False
+            if holds_datatype(state):  # an update would replace the dots that a touch names
+                _, [result], _ = await self.update(key, update, read, write, **terms())
+                if result.refusal is None:
+                    return bool(result.number)
+            touch = touch_until(expires_at_ms), state.context(), write, conflicts
+            try:
+                state = await self.put(key, *touch, return_state=True, **terms()).showing(_STATE)
+            except NotReady:
+                if not pauses_s or self._clock_s() + pauses_s[0] >= deadline_s:
+                    raise
+                await asyncio.sleep(pauses_s.pop(0))
+            else:  # the values may have been deleted or have expired since the read
+                values = [value for _, value in visible_values(state, conflicts)]
+                return any(not v.deleted and v.expires_at_ms == expires_at_ms for v in values)
 
     async def delete(
         self,

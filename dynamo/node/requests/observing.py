@@ -4,6 +4,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import cycle
+from operator import attrgetter
 from typing import Literal, NamedTuple
 
 from dynamo.core.codec import decode_value, is_tombstone
@@ -13,7 +14,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.job import AnyJob
 from dynamo.node.requests.writes.version_generator import Store
-from dynamo.node.stats import Stats
+from dynamo.node.stats import Distribution, Stats
 
 SLOW_S = 0.05
 
@@ -24,6 +25,8 @@ SAMPLE_EVERY = 16
 """One in so many requests is sampled, on average."""
 
 Kind = Literal["get", "put", "delete"]
+
+_STATE = attrgetter("state")
 
 # With equal gaps, a client that goes round its keys would seem to use only a few of them.
 _GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
@@ -94,25 +97,30 @@ class Observers:
 
     def ended(self, jobs: Sequence[AnyJob]) -> None:
         """Note what became of jobs that have begun."""
-        stats, now_s, observe = self._stats, self._stopwatch_s(), self._pacer.observe
+        stats, now_s = self._stats, self._stopwatch_s()
+        gets: list[AnyJob] = []
+        puts: list[AnyJob] = []
         for job in jobs:
-            took_s = now_s - job.began_s
-            if job.error is not None or took_s >= SLOW_S:
-                self._report_job(job, took_s)
-            if not job.is_counted:
-                continue
-            if job.change is None:
-                stats.gets_at_work -= 1
-                if job.error is None and job.has_read:
-                    job.size_bytes = stats.answered(job.state)
-                if job.is_timed:
-                    stats.get_latency.add(took_s)
-                    observe(took_s)
-            else:
-                stats.puts_at_work -= 1
-                if job.is_timed and job.trace is None:  # or it includes the wait for the receipt
-                    stats.put_latency.add(took_s)
-                    observe(took_s)
+            if job.error is not None or now_s - job.began_s >= SLOW_S:
+                self._report_job(job, now_s - job.began_s)
+            if job.is_counted:
+                (gets if job.change is None else puts).append(job)
+        if gets:
+            stats.gets_at_work -= len(gets)
+            found = [job for job in gets if job.has_read and job.error is None]
+            for job, size_bytes in zip(found, stats.answered(map(_STATE, found)), strict=True):
+                job.size_bytes = size_bytes
+            self._time(stats.get_latency, [now_s - job.began_s for job in gets if job.is_timed])
+        if puts:
+            stats.puts_at_work -= len(puts)
+            # With a trace, the time includes the wait for the receipt.
+            took_s = [now_s - job.began_s for job in puts if job.is_timed and job.trace is None]
+            self._time(stats.put_latency, took_s)
+
+    def _time(self, latency: Distribution, took_s: list[float]) -> None:
+        if took_s:
+            latency.add_all(took_s)
+            self._pacer.observe_all(took_s)
 
     def _report_job(self, job: AnyJob, took_s: float) -> None:
         error = job.error if isinstance(job.error, DynamoError) else None

@@ -168,7 +168,6 @@ class Pages(Part):
             elif self._may_settle(job):
                 self._decline(job, Reason.EXPIRY)
             else:
-                job.route = self._writes.route_of(job)  # other nodes may be reachable now
                 updates.append(job)
         if reads:
             self._accept(reads)

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from dynamo import Client
 from dynamo.api import password_checks
 from dynamo.api.logins import Origin
 from dynamo.core.users.passwords import hash_generated
@@ -264,6 +265,22 @@ async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
         ):
             assert await at.status("GET", "/admin/me", login) == 401
         assert await at.status("GET", "/admin/me", basic("app", password)) == 200
+
+
+async def test_pages_serve_what_users_really_send():
+    """The project's client with its timeouts, a login with a rate limit, TTLs and request ids."""
+    async with door() as at:
+        grants = (Permission.GET,), (Permission.PUT,)
+        login = await at.user(*grants, name="app", password="a long password", requests_per_s=999)
+        url = f"http://127.0.0.1:{at.server.port}"
+        async with Client([url], user="app", password="a long password") as client:
+            bucket = client.bucket("b")
+            await bucket.put("k", b"one", ttl_s=60)
+            assert (await bucket.get("k")).value.body == b"one"
+        assert await at.status("GET", OBJECT, {**login, "X-Request-Id": "of a proxy"}) == 200
+        stats = json.loads((await at.talk.ask("GET", "/stats", ADMIN)).body)
+        assert stats["keys_paged_total"] == 3
+        assert {count for name, count in stats.items() if "keys_declined" in name} == {0}
 
 
 async def test_a_user_above_its_rate_is_told_when_to_come_back_and_others_go_on():

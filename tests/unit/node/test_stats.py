@@ -47,7 +47,7 @@ def test_figures_show_the_current_counts() -> None:
 def test_reading_changes_no_count() -> None:
     stats = Stats(_Clock())
     stats.get_latency.add(0.25)
-    stats.answered(_state(b"value"))
+    stats.answered([_state(b"value")])
     counted = replace(stats.counters)
     first = named(stats.figures), [_histogram(stats, "get_seconds").read()]
     second = named(stats.figures), [_histogram(stats, "get_seconds").read()]
@@ -93,9 +93,9 @@ def test_rounding_errors_move_no_latency_to_another_bucket() -> None:
 
 def test_siblings_and_sizes_of_reads_are_counted() -> None:
     stats = Stats(_Clock())
-    stats.answered(EMPTY)
-    stats.answered(_state(b"123"))
-    stats.answered(_state(b"1" * 200, b"2" * 200, b"3" * 200))
+    stats.answered([EMPTY])
+    stats.answered([_state(b"123")])
+    stats.answered([_state(b"1" * 200, b"2" * 200, b"3" * 200)])
     siblings = _histogram(stats, "read_siblings").read()
     assert dict(siblings.up_to)[0] == 1
     assert dict(siblings.up_to)[1] == dict(siblings.up_to)[2] == 2

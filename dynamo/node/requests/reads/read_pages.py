@@ -10,7 +10,6 @@ guarantees. The primaries that had no part in a client's read are checked later 
 An update needs no such check, as its write goes to all of them.
 """
 
-from collections.abc import Set
 from typing import Final
 
 from msgspec import Struct
@@ -80,13 +79,21 @@ class ReadPages:
         env, me, route_of = self.env, self.env.me, self.env.view.route
         questions, keys, last = _Questions(self), [], None
         for job in jobs:
-            quorum = job.read
-            route = route_of(job.encoded, quorum.n, sloppy=quorum.sloppy)
+            quorum, route = job.read, job.route  # an update has that of its write
+            if route is None or quorum.n != job.write.n or quorum.sloppy != job.write.sloppy:
+                route = route_of(job.encoded, quorum.n, sloppy=quorum.sloppy)
             preference = route.preference
             if quorum is not last or preference.sets:  # most jobs of a page need the same
                 enough = fewest(needs_of(quorum, route.slots, preference.sets, preference.machines))
                 last = None if preference.sets else quorum
-            if enough is None or (choice := self._choose(route, *enough)) is None:
+            choice = None
+            if enough is not None:
+                needed, among = enough
+                if among is None:
+                    choice = self.latencies.choose(route.slots, needed)
+                elif me not in preference.newcomers:
+                    choice = self.latencies.choose_among(route.slots, needed, among)
+            if choice is None:
                 self._decline(job, Reason.PLACEMENT)
             else:
                 keys.append(_Key(job, me, route, choice, (choice.source,), {}))
@@ -113,13 +120,6 @@ class ReadPages:
         questions.send()
         self.decided(decided)
 
-    def _choose(self, route: Route, needed: int, among: Set[NodeId] | None) -> Choice | None:
-        if among is None:
-            return self.latencies.choose(route.slots, needed)
-        if self.env.me in route.preference.newcomers:
-            return None
-        return self.latencies.choose_among(route.slots, needed, among)
-
     def _zone_of(self, node: NodeId) -> str:
         placement = self.env.view.ring.placement
         seat = None if placement is None else placement.members.get(node)
@@ -140,8 +140,9 @@ class ReadPages:
             job.primaries = job.holders = len(answers)
             jobs.append(job)
             if job.change is None and job.is_counted:
-                for node, _ in key.route.slots:
-                    if node not in answers and node not in key.route.preference.newcomers:
+                preference = key.route.preference
+                for node in dict(key.route.slots) if key.hedges else key.choice.spares:
+                    if node not in answers and node not in preference.newcomers:
                         expect(node, job.encoded, key.clock or b"", job.read.n)
         if jobs:
             self._were_read(jobs)

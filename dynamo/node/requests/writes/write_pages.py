@@ -48,15 +48,16 @@ class WritePages:
     # -- pages -----------------------------------------------------------------------------------
 
     def begin(self, jobs: list[AnyJob]) -> None:
-        """Begin the writes of a page, whose routes are of this turn."""
+        """Begin the writes of a page."""
         env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
         is_full, may_wait = len(jobs) > 1 and not env.replica.has_room, fetcher.is_needed
         page: list[tuple[AnyJob, Route, int | Write]] = []
-        last = None
+        view, last = env.view, None
         for job in jobs:
             route, quorum = job.route, job.write
-            assert route is not None, "the page has found it"
+            if route is None or (job.has_read and not view.still_goes_by(route)):
+                route = job.route = self.route_of(job)
             if now_s >= job.deadline_s or now_s >= job.sends_until_s or job.on_done is None:
                 self.decline(job, Reason.LATE)
             elif is_full or (may_wait and fetcher.would_wait(job.encoded)):
