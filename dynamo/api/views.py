@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from dynamo.core.codec import encode_context
+from dynamo.core.codec import encoded_context_of
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
@@ -52,7 +52,7 @@ def view_of(
     by_stand_ins: bool = False,
 ) -> ObjectView:
     """The object with this state now, in a bucket that resolves conflicts in this way."""
-    values, context = visible_values(state, conflicts), encode_context(state.context())
+    values, context = visible_values(state, conflicts), encoded_context_of(state)
     exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted

@@ -34,7 +34,7 @@ import msgspec
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
-from dynamo.core.values import TOUCH_TYPE, Link, Value
+from dynamo.core.values import TOUCH_TYPE, Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 
 CONTEXT_COUNTER_MAX = 2**48
@@ -333,6 +333,15 @@ def encode_context(context: Context) -> bytes:
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
+def encoded_context_of(state: Siblings) -> bytes:
+    """`encode_context` of the context of a state."""
+    if len(state.entries) != 1:
+        return encode_context(state.context())
+    [(actor, (counter, _))] = state.entries.items()
+    payload = _WHOLE + _CONTEXT_ENTRY.pack(actor, counter)
+    return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
+
+
 def decode_context(data: bytes) -> Context:
     """The inverse of `encode_context`, for bytes from a client.
 
@@ -430,17 +439,9 @@ def decode_value(data: Encoded) -> Value:
     body_start = head_end + state_bytes
     if body_start > len(data):
         raise CodecError(f"the body of an encoded value begins at {body_start} of {len(data)}")
-    return Value(
-        body=data[body_start:],
-        content_type=content_type,
-        content_encoding=encoding,
-        meta=meta,
-        links=links,
-        indexes=indexes,
-        modified_at_ms=time_ms,
-        expires_at_ms=expires_at_ms,
-        datatype_state=data[head_end:body_start],
-        deleted=deleted,
+    body, state = data[body_start:], data[head_end:body_start]
+    return make_value(
+        body, content_type, encoding, meta, links, indexes, time_ms, expires_at_ms, state, deleted
     )
 
 

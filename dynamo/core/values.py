@@ -1,6 +1,7 @@
 """A value as a client stored it: the body and its metadata."""
 
 from dataclasses import dataclass
+from typing import Any
 
 Link = tuple[bytes, bytes, bytes]
 """Bucket, key and tag of a link to another object (Riak's `Link` header)."""
@@ -60,6 +61,32 @@ class Value:
     def is_touch(self) -> bool:
         """Whether this is no value, but changes when its siblings expire."""
         return self.deleted and self.content_type == TOUCH_TYPE
+
+
+class _Unfrozen:
+    __slots__ = Value.__slots__
+
+
+def make_value(
+    body: bytes,
+    content_type: str,
+    content_encoding: str,
+    meta: tuple[tuple[str, str], ...],
+    links: tuple[Link, ...],
+    indexes: tuple[tuple[str, str], ...],
+    modified_at_ms: int,
+    expires_at_ms: int | None = None,
+    datatype_state: bytes = b"",
+    deleted: bool = False,
+) -> Value:
+    """`Value(...)` at a fifth of its cost: a frozen dataclass sets each field by a call."""
+    value: Any = _Unfrozen()
+    value.body, value.content_type, value.content_encoding = body, content_type, content_encoding
+    value.meta, value.links, value.indexes = meta, links, indexes
+    value.modified_at_ms, value.expires_at_ms = modified_at_ms, expires_at_ms
+    value.datatype_state, value.deleted = datatype_state, deleted
+    value.__class__ = Value
+    return value  # type: ignore[no-any-return]
 
 
 def value_bytes(value: Value) -> int:

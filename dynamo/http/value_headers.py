@@ -11,7 +11,7 @@ import msgspec
 
 from dynamo.core.codec import decode_context
 from dynamo.core.siblings import Context
-from dynamo.core.values import Link, Value
+from dynamo.core.values import Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
 from dynamo.http.paths import Style, Target, decode
@@ -75,15 +75,8 @@ class Described(msgspec.Struct, frozen=True):
 
     def value(self, body: bytes, links: tuple[Link, ...], modified_at_ms: int) -> Value:
         """The value with this body, and the links that `links_of` found in `link_line`."""
-        return Value(
-            body=body,
-            content_type=self.content_type,
-            content_encoding=self.content_encoding,
-            meta=self.meta,
-            links=links,
-            indexes=self.indexes,
-            modified_at_ms=modified_at_ms,
-        )
+        kind, encoding = self.content_type, self.content_encoding
+        return make_value(body, kind, encoding, self.meta, links, self.indexes, modified_at_ms)
 
 
 def describe(headers: Headers, content_type: str) -> Described:

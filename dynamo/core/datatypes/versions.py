@@ -18,7 +18,7 @@ import msgspec
 from dynamo.core.datatypes.content import Content
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
-from dynamo.core.values import Value
+from dynamo.core.values import Value, make_value
 from dynamo.errors import CodecError
 
 LIVES_MAX: Final = 9
@@ -77,14 +77,8 @@ def to_value(version: Version, now_ms: int) -> Value:
     else:
         first = min(lives, key=_end_ms)
         body, state = pack(lives), pack((dict(seen), first.expires_at_ms))
-    return Value(
-        body=body,
-        content_type="",
-        modified_at_ms=now_ms,
-        expires_at_ms=max(lives, key=_end_ms).expires_at_ms if lives else None,
-        datatype_state=state,
-        deleted=not lives,
-    )
+    at_ms = max(lives, key=_end_ms).expires_at_ms if lives else None
+    return make_value(body, "", "", (), (), (), now_ms, at_ms, state, not lives)
 
 
 def to_version(value: Value) -> Version:

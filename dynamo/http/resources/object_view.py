@@ -86,9 +86,9 @@ def version_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
 def lone_lines(view: ObjectView, target: Target) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
-    version = version_lines(view, vtag(dot), value.modified_at_ms)
+    lines = value_lines(value, target) + version_lines(view, vtag(dot), value.modified_at_ms)
     if value.content_type not in _INERT_TYPES:
-        version += _SANDBOX
+        lines += _SANDBOX
     if view.now_ms:
-        version += ttl_line(value.left_ms(view.now_ms))
-    return value_lines(value, target) + version + index_lines(value)
+        lines += ttl_line(value.left_ms(view.now_ms))
+    return lines + index_lines(value) if value.indexes else lines

@@ -467,3 +467,10 @@ def test_only_what_decodes_supersedes(newer):
     held = Siblings(entries={A: (2, (b"old",)), B: (1, ())})
     if supersedes(newer, encode_siblings(held)):
         assert encode_siblings(held.merge(decode_siblings(newer))) == newer
+
+
+def test_a_decoded_value_is_a_frozen_value():
+    value = decode_value(encode_value(Value(body=b"x")))
+    assert (type(value), hash(value)) == (Value, hash(Value(body=b"x")))
+    with pytest.raises(AttributeError):
+        value.body = b"y"
