@@ -5,6 +5,9 @@ heartbeats, so the answer costs no message.
 
 A node passes while it can meet the default quorums for most keys. Asking for all keys would fail
 every node once two of five are down, and could not tell the larger side of a split from the other.
+
+A balancer falls back to nodes that fail, but a Redis client that is sent away may find no other
+node. So a node sends clients away only if it also reaches fewer than half of the members.
 """
 
 import enum
@@ -43,12 +46,21 @@ class Readiness:
         self._view = node.view
         self.redis_closed = "" if node.config.redis_port else "the node has no redis_port"
         self._redis_addresses = node.redis_addresses
-        self._redis_addresses.is_ready = lambda: not self.obstacle(Door.REDIS)
+        self._redis_addresses.is_ready = self._takes_redis_clients
         self._databases = databases
         self._unready = unready
 
     def obstacle(self, door: Door | None = None) -> str:
         """Why clients of `door` should use other nodes, or "". Without one, quorums are ignored."""
+        return self._obstacle(door, with_quorums=True)
+
+    def _takes_redis_clients(self) -> bool:
+        return not self._obstacle(Door.REDIS, with_quorums=self._is_in_minority())
+
+    def _is_in_minority(self) -> bool:
+        return 2 * len(self._view.reachable) < len(self._view.peers()) + 1
+
+    def _obstacle(self, door: Door | None, *, with_quorums: bool) -> str:
         if (reason := self._unready()) or door is None:
             return reason
         try:
@@ -56,7 +68,7 @@ class Readiness:
                 if self.redis_closed:
                     return self.redis_closed
                 self._databases.require_usable()
-            return self._lack_of_quorum(Bucket(_BUCKET_TYPES[door], b""))
+            return self._lack_of_quorum(Bucket(_BUCKET_TYPES[door], b"")) if with_quorums else ""
         except DynamoError as error:  # also a default quorum above n_val
             return str(error)
 
@@ -66,7 +78,7 @@ class Readiness:
 
     def databases_without_quorum(self, among: Iterable[Bucket] = DATABASES) -> set[Bucket]:
         """The databases whose clients should leave, because this node misses too many peers."""
-        if self._view.peers() <= self._view.reachable:
+        if not self._is_in_minority():
             return set()
         try:
             self._databases.require_usable()

@@ -6,6 +6,7 @@ import pytest
 
 from chaos.host.ports import free_ports
 from dynamo.api.logins import Origin
+from dynamo.api.readiness import Door
 from dynamo.core.ids import Address, Bucket
 from dynamo.resp import connection, failover
 from tests.unit.http.nodes import add_members
@@ -139,3 +140,14 @@ async def test_at_level_1_a_sentinel_names_the_remedy():
     async with sentinel() as at:
         at.node.view.level = 1
         assert "dynamo cluster upgrade" in await at.talk.ask(*ADDRESS)
+
+
+async def test_a_node_that_reaches_half_of_the_members_keeps_its_clients():
+    async with sentinel(n_val=3) as at:
+        add_members(at.node, n2=(1, 2), n3=(3, 4), n4=(5, 6))
+        at.node.view.reachable.add("n3")
+        assert "quorums" in at.api.readiness.obstacle(Door.REDIS)
+        assert (await at.talk.ask("HELLO", 2))[:2] == [b"server", b"redis"]
+        assert await at.talk.ask(*ADDRESS) == [b"a.example", b"1"]
+        at.node.view.reachable.remove("n3")
+        assert await at.talk.read() == CLOSED
