@@ -31,6 +31,9 @@ _LINK = re.compile(
 )
 _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
 
+FIELDS_CHARS_MAX = 2**20
+"""A header names a field once, and a value stores it with each of its terms."""
+
 _WRONG_TERMS_MAX = 16  # each line of the error repeats its field, which may be long
 
 _OURS = "x-riak-"
@@ -132,7 +135,7 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
 
     Raises:
         BadRequest: a field has no known type, or a term is not of it; the text has a line for each
-            field, and for the first terms.
+            field, and for the first terms. Or the fields are too long for so many terms.
     """
     entries: list[tuple[str, str]] = []
     wrong: list[str] = []
@@ -150,6 +153,11 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
             wrong.append(f"Unknown field type for field: '{field}'.")
     if wrong:
         raise BadRequest("\n".join(wrong))
+    if sum([len(field) for field, _ in entries]) > FIELDS_CHARS_MAX:
+        raise BadRequest(
+            f"index fields have at most {FIELDS_CHARS_MAX} characters together, counted once for"
+            " each term; give them shorter names"
+        )
     return tuple(entries)
 
 

@@ -151,3 +151,10 @@ def test_the_error_for_many_wrong_terms_does_not_repeat_a_long_field_for_each():
     with pytest.raises(BadRequest) as refused:
         indexes_of({"a" * 1000 + "_int": "a, " * 1000})
     assert len(str(refused.value)) < 20_000
+
+
+def test_a_long_field_counts_for_each_of_its_terms():
+    terms = ", ".join(map(str, range(4096)))
+    assert len(indexes_of({"a" * 252 + "_bin": terms})) == 4096
+    with pytest.raises(BadRequest, match="shorter"):
+        indexes_of({"a" * 10_000 + "_int": terms})
