@@ -169,7 +169,7 @@ def _quorum_options(command: _F) -> _F:
 @click.option(
     "--json",
     "json_path",
-    type=OutputPath(),
+    type=OutputPath(dir_okay=True),  # `_result_file` refuses it, with the status 1
     metavar="FILE",
     help="Write the parameters and the result to this file, or to standard output (-).",
 )

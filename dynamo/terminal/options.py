@@ -44,8 +44,8 @@ class FiniteRange(click.FloatRange):
 class OutputPath(click.Path):
     """A file to write. Standard output by any name, such as /dev/stdout, is `STANDARD_OUTPUT`."""
 
-    def __init__(self) -> None:
-        super().__init__(dir_okay=False, allow_dash=True, readable=False)
+    def __init__(self, *, dir_okay: bool = False) -> None:
+        super().__init__(dir_okay=dir_okay, allow_dash=True, readable=False)
 
     def convert(
         self,
