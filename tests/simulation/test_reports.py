@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.api.api import Api
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.codec import decode_context
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -108,11 +109,11 @@ def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
         await asyncio.sleep(3)
         assert await health(world) == (1, False, False)
         await world.stop("n1")  # a founder that is still running would switch by itself
-        world.machines["n3"].level_max = 2
+        world.machines["n3"].level_max = LEVEL_MAX
         await world.start_all()
         assert await health(world) == (1, True, True)
         await world.call("n1", lambda node: node.upgrade.run())
-        assert await health(world) == (2, False, True)
+        assert await health(world) == (LEVEL_MAX, False, True)
 
     in_world(1, Options(nodes=3, seeds=3), scenario)
 
