@@ -91,6 +91,17 @@ def test_the_keys_of_a_page_are_read_side_by_side():
     in_world(1, COLD, scenario)
 
 
+def test_a_read_does_without_a_disk_that_hangs():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WRITE)
+        world.machines["n1"].engine.read_s = lambda: 20.0
+        state = await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
+        assert seen_in(state).values == {"x"}
+
+    in_world(1, COLD, scenario)
+
+
 def test_a_write_whose_time_is_up_when_the_disk_answers_is_not_stored():
     async def scenario(world):
         await world.start_all()

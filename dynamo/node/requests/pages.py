@@ -14,9 +14,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.figures import Count, Figure
+from dynamo.core.quorum import WriteQuorum
 from dynamo.core.siblings import Heads
 from dynamo.errors import CodecError, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.part import Part
@@ -41,6 +43,9 @@ PAGE_KEYS_MAX: Final = 256
 
 PAGED_BYTES_MAX: Final = 16 * 2**10
 """A larger change gains nothing from a page."""
+
+COLD_S_MAX: Final = 0.25
+"""How long a page waits for a cold disk. Alone, a read can do without the own copy."""
 
 
 class Pages(Part):
@@ -100,7 +105,8 @@ class Pages(Part):
         for start in range(0, len(jobs), PAGE_KEYS_MAX):
             page = jobs[start : start + PAGE_KEYS_MAX]
             if fetcher.is_cold:
-                keys, until_s = [job.encoded for job in page], min(job.deadline_s for job in page)
+                keys, patient_s = [job.encoded for job in page], self._env.loop.time() + COLD_S_MAX
+                until_s = min(patient_s, *(job.deadline_s for job in page))
                 writes = any(job.change is not None for job in page)
                 fetcher.for_page(keys, until_s, partial(self._serve, page), indexed=writes)
             else:
@@ -131,23 +137,12 @@ class Pages(Part):
         elif job.forwarded is not None:
             if not is_coordinator or job.forwarded[1].epoch != route.epoch:
                 why = Reason.PLACEMENT
-        elif (job.is_ordered or not is_coordinator) and (
-            first := coordinators_before(env.me, route)
-        ):
-            self._forwarding.begin(job, route, first[0])
-            return False
-        elif not is_coordinator:
-            why = Reason.PLACEMENT
-        if why is None and isinstance(change, Store):
-            why = Reason.CONTEXT if isinstance(change.context, Heads) else None
-        elif why is None and (
-            len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms
-        ):
-            try:
-                tally_of(route, quorum)
-            except QuorumError:  # nothing is read for a write that would be refused
-                why = Reason.PLACEMENT
-        if why is not None:
+        elif job.is_ordered or not is_coordinator:
+            if before := coordinators_before(env.me, route):
+                self._forwarding.begin(job, route, before[0])
+                return False
+            why = None if is_coordinator else Reason.PLACEMENT
+        if why := why or _obstacle(route, quorum, change):
             self._decline(job, why)
             return False
         job.route = route
@@ -226,6 +221,17 @@ class Pages(Part):
                 on_done(job)
             except Exception:  # the other jobs must still be told
                 log.exception("the end of a request could not be handled")
+
+
+def _obstacle(route: Route, quorum: WriteQuorum, change: Store | Update) -> Reason | None:
+    if isinstance(change, Store):
+        return Reason.CONTEXT if isinstance(change.context, Heads) else None
+    if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
+        try:
+            tally_of(route, quorum)
+        except QuorumError:  # nothing is read for a write that would be refused
+            return Reason.PLACEMENT
+    return None
 
 
 def _size_bytes(change: Store | Update) -> float:

@@ -10,7 +10,6 @@ import logging
 from functools import partial
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
@@ -94,13 +93,7 @@ class WritePages:
             self.decline(job, Reason.FAILED)
         for (job, route, needed), state in zip(page, states, strict=False):
             job.written, size_bytes = state, len(job.encoded) + len(state)
-            has_won = False
-            if job.updated is not None:
-                job.results, job.clock, has_won = (
-                    job.updated.results,
-                    clock_of(state),
-                    job.updated.has_won,
-                )
+            has_won = job.updated is not None and job.updated.has_won
             if not state:
                 unwritten.append(job)
             elif isinstance(needed, Write):
@@ -110,10 +103,8 @@ class WritePages:
                 started.append(self._start(job, self.attempt(job, route), self.env.me))
                 self.decline(job, Reason.CLAIM if has_won else Reason.LARGE)
             else:
-                if (
-                    len(sent[-1].jobs) == KEYS_MAX
-                    or sent[-1].size_bytes + size_bytes > self._bytes_max
-                ):
+                room_bytes = self._bytes_max - sent[-1].size_bytes
+                if len(sent[-1].jobs) == KEYS_MAX or size_bytes > room_bytes:
                     sent.append(_Sent(self))
                 sent[-1].add(job, route, needed, size_bytes)
         started += [some.send() for some in sent if some.jobs]

@@ -103,10 +103,8 @@ class Writer:
         except DynamoError as error:
             error.definite |= not isinstance(job.change, Store) and job.minted_by is None
             raise
-        if job.updated is not None:
-            job.results, job.clock = job.updated.results, clock_of(job.written)
-            if job.updated.has_won:
-                await updater.confirm(self._env, job, self._store)
+        if job.updated is not None and job.updated.has_won:
+            await updater.confirm(self._env, job, self._store)
 
     async def _prepare(self, job: AnyJob) -> None:
         """Get what the new state is made of, besides the own copy."""
@@ -142,12 +140,13 @@ class Writer:
 
     def conclude(self, job: AnyJob) -> None:
         """The last step of a write that has met its quorum, on either way."""
-        due_ms = None if job.updated is None else job.updated.due_ms
-        if due_ms is not None and self._env.time.now_ms() > due_ms:
-            job.error = OutcomeUnknown(
-                "the new expiry was stored only after the old one had passed"
-            )
-            return
+        if (updated := job.updated) is not None:
+            job.results, job.clock = updated.results, clock_of(job.written)
+            if updated.due_ms is not None and self._env.time.now_ms() > updated.due_ms:
+                job.error = _doubt(
+                    job, "the new expiry was stored only after the old one had passed"
+                )
+                return
         if job.return_state and job.written:
             try:
                 job.state = decode_siblings(job.written)
