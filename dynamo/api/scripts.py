@@ -8,7 +8,7 @@ drop the oldest, which a client loads again when it is told that it is unknown.
 import asyncio
 import re
 from collections import OrderedDict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final
 
 from dynamo.api.databases import Databases
@@ -17,7 +17,7 @@ from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Operation, Remove, Result, Script
+from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
 from dynamo.core.ids import Actor, Bucket, Dot, Key
 from dynamo.core.steps import Steps
 from dynamo.errors import BadRequest
@@ -58,11 +58,16 @@ class Scripts:
             self._keep(sha, source)
         return sha
 
+    def forget(self, sha: bytes) -> None:
+        """Take a script out of this node's cache."""
+        if sha in self._cache:
+            self._cache_bytes -= len(self._cache.pop(sha)) + _ENTRY_BYTES
+
     async def fetch(self, shas: Collection[bytes], timeout_s: float) -> None:
         """Bring these scripts into the cache, as far as the cluster has them."""
         deadline_s = self._clock_s() + timeout_s
         wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
-        for key in sorted(set(map(_key_of, wanted))):
+        for key in sorted(set(map(key_of, wanted))):
             for sha, field in (await self._read(key, deadline_s)).items():
                 if sha in wanted and sha not in self._cache and sha_of(field.text) == sha:
                     self._keep(sha, field.text)
@@ -71,20 +76,16 @@ class Scripts:
         """Let all nodes find a script. Raises a `Failure` if it cannot be run."""
         sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
         self._node.scripting.compile(source)
-        fields = await self._read(key := _key_of(sha), deadline_s)
-        if sha in fields and fields[sha].text == source:
-            return
-        size_bytes, dropped = len(source) + _ENTRY_BYTES, []
+        fields = await self._read(key := key_of(sha), deadline_s)
+        size_bytes, dropped = len(source) + _ENTRY_BYTES, [sha]
         for name in reversed(fields):  # a hash keeps the order in which they were added
-            size_bytes += len(fields[name].text) + _ENTRY_BYTES
+            size_bytes += 0 if name == sha else len(fields[name].text) + _ENTRY_BYTES
             if size_bytes > HASH_BYTES_MAX:
                 dropped.append(name)
-        operations: Sequence[Operation] = (
-            Assign(Kind.HASH, {sha: source}),
-            Remove(Kind.HASH, tuple(name for name in dropped if name != sha)),
-        )
-        (assigned,) = await self._databases.run_all([(key, operations)], deadline_s)
-        if assigned.refusal is not None:
+        # It is written even if the read has found it, because that may be at one replica only.
+        operations = Remove(Kind.HASH, tuple(dropped)), Assign(Kind.HASH, {sha: source})
+        (removed,) = await self._databases.run_all([(key, operations)], deadline_s)
+        if removed.refusal is not None:
             raise BadRequest("the bucket redis/scripts holds other values; send SCRIPT FLUSH")
 
     async def flush(self, timeout_s: float) -> None:
@@ -96,9 +97,9 @@ class Scripts:
 
     def run_without_key(self, script: Script, work: Steps) -> Result:
         """Run a script that has no key here. Raises `Overloaded`."""
-        node, own = self._node, Steps()
+        node, own, now_ms = self._node, Steps(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
-        result = node.scripting.run(script, Draft(None, [], dot, node.cluster_ms(), None, 3), own)
+        result = node.scripting.run(script, Draft(None, [], dot, now_ms, None, 3, now_ms), own)
         work.steps += own.steps
         return result
 
@@ -110,7 +111,7 @@ class Scripts:
         self._cache[sha] = source
         self._cache_bytes += len(source) + _ENTRY_BYTES
         while self._cache_bytes > CACHE_BYTES_MAX:
-            self._cache_bytes -= len(self._cache.popitem(last=False)[1]) + _ENTRY_BYTES
+            self.forget(next(iter(self._cache)))
 
 
 def _checked_sha(source: bytes) -> bytes:
@@ -119,7 +120,8 @@ def _checked_sha(source: bytes) -> bytes:
     return sha_of(source)
 
 
-def _key_of(sha: bytes) -> Key:
+def key_of(sha: bytes) -> Key:
+    """The hash that stores a script."""
     return _key(int(sha[:2], 16) % HASHES)
 
 

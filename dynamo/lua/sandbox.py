@@ -20,7 +20,7 @@ from dynamo.core.commands.replies import (
     float_text,
     unsupported,
 )
-from dynamo.core.commands.scripts import STEPS_MAX, TOO_LONG, Call, sha_of
+from dynamo.core.commands.scripts import NOT_COMPILED, STEPS_MAX, TOO_LONG, Call, sha_of
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.steps import Steps
 
@@ -66,7 +66,7 @@ class Sandbox:
         steps, failure = self._compile(source)
         work.steps += steps
         if failure is not None:
-            raise Failure(f"ERR Error compiling script (new function): {_text(failure)}")
+            raise Failure(f"{NOT_COMPILED}: {_text(failure)}")
         if b"..." in source and _MANY_PARAMETERS.search(_NO_CODE.sub(b" ", source)):
             raise unsupported("a function with ... has at most 3 other parameters")
         self._compiled.add(source)
@@ -91,7 +91,8 @@ class Sandbox:
             raise bug
         if failure is None:
             return bytes(reply)
-        where = f" script: {sha_of(script.source).decode()}, on @user_script:{reply}."
+        line = reply or ("?" if b"\n" in script.source else 1)  # a tail call leaves no line
+        where = f" script: {sha_of(script.source).decode()}, on @user_script:{line}."
         raise Failure(_text(failure) + ("" if reply is None else where))
 
     def _renew(self) -> None:

@@ -41,6 +41,10 @@ DEEP_CONNECTIONS = 4
 
 _KEYS_A_SECOND = 3000  # about; redis-benchmark takes a count, not a time
 _KEY = "key:__rand_int__"
+_COUNT = """local count = redis.call('incr', KEYS[1])
+if count == 1 then redis.call('expire', KEYS[1], 600) end
+return count"""
+_DECIDE = "return redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1)"
 
 
 async def _by_resp(port, pids, keys, *options, connections=CONNECTIONS, keys_each=1):
@@ -78,6 +82,9 @@ async def _compare(redis, cluster, port, rounds, duration_s):
         "HTTP PUT": (lambda: _servers_us(http()), "HTTP PUT"),
         "SET": (lambda: resp("-t", "set"), "HTTP PUT"),
         "SET, pipelined": (lambda: deep("-t", "set", "-P", DEPTH), "HTTP PUT"),
+        "INCR": (lambda: resp("INCR", "count:__rand_int__"), "HTTP PUT"),
+        "script that counts": (lambda: resp("EVAL", _COUNT, 1, "count:__rand_int__"), "INCR"),
+        "script that decides": (lambda: resp("EVAL", _DECIDE, 1, "count:__rand_int__"), "INCR"),
         "Redis SET, WAIT 1": (lambda: _servers_us(redis.writes(duration_s)), "HTTP PUT"),
     }
     used_us = defaultdict(list)
@@ -87,7 +94,7 @@ async def _compare(redis, cluster, port, rounds, duration_s):
     for name, (_, base) in runs.items():
         ratio = median(one / other for one, other in zip(used_us[name], used_us[base], strict=True))
         each = ", ".join(f"{one:.0f}" for one in used_us[name])
-        tell(f"{name:18} {each} us; median {ratio:.2f} of {base}")
+        tell(f"{name:19} {each} us; median {ratio:.2f} of {base}")
 
 
 async def main():

@@ -41,6 +41,7 @@ SOMETIMES = (
     "claims won",
     "leases won",
     "commands info",
+    "scripts ok",
     "pauses in commands",
     "sliding increments",
     "read_repairs",

@@ -43,6 +43,7 @@ SOURCE_BYTES_MAX: Final = 32 * 2**10
 STEPS_MAX: Final = 50_000
 """For all scripts of one update."""
 
+NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (
     "UNSUPPORTED the script takes too long, and had no effect;"
     " it may run a million instructions or 2,000 commands"

@@ -80,6 +80,7 @@ class Draft:
         now_ms: int,
         context: Context | None,
         level: int,
+        read_at_ms: int,
     ) -> None:
         """Begin with `content` and `expired`, which are changed in place.
 
@@ -90,6 +91,7 @@ class Draft:
             now_ms: the cluster's time. It stands still during the update.
             context: see `Update`.
             level: of the cluster.
+            read_at_ms: when the read before the update began.
         """
         self.content = content
         self.expired = expired
@@ -98,6 +100,7 @@ class Draft:
         self._level = level
         self._dot = dot
         self._now_ms = now_ms
+        self._read_at_ms = read_at_ms
         self._context = context
 
     @property
@@ -313,7 +316,9 @@ class Draft:
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         made = Claim if (is_claim or self.claims_texts) and self._level >= 3 else Text
         self.has_claims |= made is Claim
-        return made(*self._dot, max([self._now_ms, *times_ms]), text)
+        # A claim dates from its read. A loser that was delayed then outranks no later claim.
+        at_ms = self._read_at_ms if made is Claim else self._now_ms
+        return made(*self._dot, max([at_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
         """Replace children. Returns how many did not exist."""

@@ -124,7 +124,7 @@ def state_after_update(
     # No operation has joined a plain object, so only those that replace any kind may drop it.
     old = object_in(values, now_ms) or old
     old_at_ms = old.expires_at_ms if old else None
-    draft = Draft(old, expired, dot, now_ms, update.context, level)
+    draft = Draft(old, expired, dot, now_ms, update.context, level, moment.read_at_ms)
     results, told_bytes, copied_bytes, has_won = [], 0, 0, False
     work = Steps()
     for operation in update.operations:

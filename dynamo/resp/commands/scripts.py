@@ -5,12 +5,14 @@ from typing import Final
 
 from dynamo.core.commands.command import SYNTAX, Plan, Words, integer
 from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
+from dynamo.core.commands.scripts import NOT_COMPILED
 from dynamo.core.datatypes.operations import Outcome, Result, Script
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded
 from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.failures import reply_to
 
+_NOT_COMPILED: Final = f"-{NOT_COMPILED}".encode()
 _OF_COMMANDS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
 
 
@@ -33,9 +35,18 @@ def evaluate(client: Client, words: Words) -> Plan:
         )
     granted = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
-    if keys:
-        return Plan([(client.key(keys[0]), script)], _reply)
-    return Plan((), lambda _: _without_key(client, script))
+
+    def render(outcomes: Sequence[Outcome]) -> Reply:
+        try:
+            result = outcomes[0] if keys else scripts.run_without_key(script, client.pace)
+        except Overloaded as error:
+            return reply_to(error)
+        assert isinstance(result, Result), "a script is an update"
+        if result.packed.startswith(_NOT_COMPILED):  # only the node that runs it compiles it
+            scripts.forget(sha)
+        return Encoded(result.packed)
+
+    return Plan([(client.key(keys[0]), script)] if keys else (), render)
 
 
 def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
@@ -79,15 +90,3 @@ async def flush(client: Client, words: Words) -> Reply:
 def kill(_: Client, __: Words) -> Plan:
     """SCRIPT KILL. A script ends by itself before its node reads another command."""
     raise Failure("NOTBUSY No scripts in execution right now.")
-
-
-def _reply(outcomes: Sequence[Outcome]) -> Reply:
-    assert isinstance(outcomes[0], Result), "a script is an update"
-    return Encoded(outcomes[0].packed)
-
-
-def _without_key(client: Client, script: Script) -> Reply:
-    try:
-        return _reply([client.api.scripts.run_without_key(script, client.pace)])
-    except Overloaded as error:
-        return reply_to(error)

@@ -26,6 +26,7 @@ FLAGS = ["NX", "XX", "GET", "KEEPTTL", "PERSIST", "nx", "junk", "EX"]
 COMPARE = {
     **dict.fromkeys(["smembers", "hkeys", "hvals"], "any order"),
     "hgetall": "pairs",
+    "zscan": "scan pairs",
     "sscan": "scan",
     "hscan": "scan pairs",
 }
@@ -35,6 +36,7 @@ WITH_KEYS = [
     if command.needs
     and Permission.SCRIPT not in command.needs
     and (command.plan or command.name == "rename")
+    and "|" not in command.name
     and command.name not in ("spop", "msetnx")  # draws at random; takes only one key here
 ]
 
@@ -86,6 +88,15 @@ def is_time(name):
     return name.endswith(("ttl", "time"))
 
 
+def comparison(name, reply):
+    """How another answer is compared with this one of Redis."""
+    if name in COMPARE and reply[0] != "-":
+        return COMPARE[name]
+    if is_time(name) and reply[0] == ":" and reply[1] > 0:
+        return f"within {2**53}"  # the sign tells whether it expires
+    return ""
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("port", type=int)
@@ -97,12 +108,9 @@ def main():
         head = {"group": f"edges/{number}", "protocol": 2 + number % 2}
         group = [{**head, "send": words} for words in exchanges(rng)]
         for line, reply in zip(group, play(("127.0.0.1", options.port), group), strict=True):
-            name = line["send"][0]
             line["reply"] = reply
-            if name in COMPARE and reply[0] != "-":
-                line["compare"] = COMPARE[name]
-            elif is_time(name) and reply[0] == ":" and reply[1] > 0:
-                line["compare"] = f"within {2**53}"  # the sign tells whether it expires
+            if compare := comparison(line["send"][0], reply):
+                line["compare"] = compare
             sys.stdout.write(json.dumps(line, separators=(",", ":")) + "\n")
 
 

@@ -43,6 +43,7 @@ from tests.simulation.support.plans import QUEUED_BYTES_MAX, Plan, draw
 from tests.simulation.support.redis_clients import SLIDING, RedisClients
 from tests.simulation.support.reshaping import Reshaper, left_behind
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.script_clients import ScriptClients
 from tests.simulation.support.seekers import Seekers
 from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.support.visitors import Visitors
@@ -139,6 +140,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     quorums_meet = not plan.has_losses or plan.losses_are_noticed
     seekers = Seekers(world, plan.sought_keys, quorums_meet=quorums_meet)
     commands = RedisClients(world, plan.commands)
+    scripts = ScriptClients(world, plan.commands)
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
@@ -149,6 +151,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         group.create_task(datatypes.run(until_s))
         group.create_task(seekers.run(until_s))
         group.create_task(commands.run(until_s))
+        group.create_task(scripts.run(until_s))
         group.create_task(accidents.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
@@ -160,14 +163,15 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     assert not accidents.wrongs(), accidents.wrongs()
     await reshaper.finish()
     await world.all_well()
-    violations = await _quiet(world, plan, commands.keys) or await _judge(world, plan, history)
+    of_redis = commands.keys + scripts.keys
+    violations = await _quiet(world, plan, of_redis) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     violations = visitors.violations + (violations or visitors.broken_rules())
     violations = violations or datatypes.broken_rules(held_in_the_end)
     violations = violations or await seekers.broken_rules()
-    violations = violations or await commands.broken_rules()
+    violations = violations or await commands.broken_rules() or await scripts.broken_rules()
     if not violations and plan.options.settings.tombstone_collection:
-        violations = await _collected(world, plan, visitors, commands.keys)
+        violations = await _collected(world, plan, visitors, of_redis)
         violations = violations or await _judge(world, plan, history)
         violations += visitors.broken_rules() + datatypes.broken_rules(held_in_the_end)
     if not violations and BOTH_SIDES in plan.accidents:
@@ -188,6 +192,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + datatypes.counts
         + seekers.counts
         + commands.counts
+        + scripts.counts
         + accidents.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
