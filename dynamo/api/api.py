@@ -43,6 +43,7 @@ class Api:
         databases: the numbered databases of Redis clients.
         scripts: those that Redis clients have loaded.
         buckets: properties, types and lists.
+        keys: runs the jobs of a request for many keys.
         queries: finds keys by their names and terms.
         cluster: changes of the members and of the level.
         admin: reports for operators.
@@ -85,7 +86,7 @@ class Api:
         self.admission = Admission(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
-        keys = Keys(self.admission)
+        self.keys = keys = Keys(self.admission)
         self.objects = Objects(node, self.buckets, keys)
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.identified = node.request_log.identified

@@ -1,19 +1,33 @@
 """What `dynamo import` and `dynamo export` exchange with a node, and the console for Redis keys."""
 
-from typing import Annotated, TypeAlias
+import math
+from typing import Annotated, Final, TypeAlias, cast
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
 
+from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import Add, Assign, Delete, Operation, Remove, SetText, Touch
+from dynamo.core.datatypes.operations import (
+    Add,
+    AddScores,
+    Assign,
+    Delete,
+    Operation,
+    Remove,
+    SetText,
+    Touch,
+)
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
 from dynamo.errors import BadRequest
 
+PAGE_BYTES_MAX: Final = 2**17
+"""Of a `RedisPage` with several keys, whose members a node may have to work on at once."""
+
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
-RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes]
-"""A string or counter, a set, or a hash."""
+RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
+"""A string or counter; a set; a hash, or with scores a sorted set."""
 
 
 class Limits(Struct, frozen=True):
@@ -49,20 +63,32 @@ class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
         replaces: what the key holds is dropped.
     """
 
-    value: bytes | Annotated[list[bytes], _MEMBERS] | Annotated[dict[bytes, bytes], _MEMBERS]
+    value: (
+        bytes | Annotated[list[bytes], _MEMBERS] | Annotated[dict[bytes, bytes | float], _MEMBERS]
+    )
     left_ms: Annotated[int, Meta(ge=0, le=NEVER_MS)] | None = None
     replaces: bool = False
+
+    def __post_init__(self) -> None:
+        held = self.value.values() if isinstance(self.value, dict) else ()
+        scores = [one for one in held if isinstance(one, float)]
+        if scores and (len(scores) < len(held) or any(map(math.isnan, scores))):
+            raise ValueError("all scores of a sorted set are numbers")
 
     def operations(self, now_ms: int) -> tuple[Operation, ...]:
         """The update that stores it. The first operation has the result 0 if the key stays."""
         value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)
-        fill: Operation = (
-            Assign(Kind.HASH, value, only_if_missing=not self.replaces)
-            if isinstance(value, dict)
-            else Add(Kind.SET, tuple(value))
-        )
+        fill: Operation
+        if isinstance(value, list):
+            fill = Add(Kind.SET, tuple(value))
+        elif is_sorted_set(value):
+            scores = tuple(cast("dict[bytes, float]", value).items())
+            fill = AddScores(scores, None if self.replaces else "missing")
+        else:
+            texts = cast("dict[bytes, bytes]", value)
+            fill = Assign(Kind.HASH, texts, only_if_missing=not self.replaces)
         steps = (Delete(), fill) if self.replaces else (fill,)
         return steps if at_ms is None else (*steps, Touch(at_ms))
 
@@ -97,6 +123,17 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
         raise BadRequest("give one of set, field, add and remove, or both field and set")
 
 
+class RedisPage(Struct, frozen=True, forbid_unknown_fields=True):
+    """Keys to store, each with its `RedisWrite`. The answer is that of a bulk request."""
+
+    writes: Annotated[list[tuple[bytes, Raw]], Meta(max_length=KEYS_MAX)]
+
+
+def is_sorted_set(value: RedisValue) -> bool:
+    """Whether a value has scores."""
+    return isinstance(value, dict) and isinstance(next(iter(value.values()), None), float)
+
+
 def redis_value_of(content: Content) -> RedisValue | None:
     """What Redis clients read of a key; None if it is of another kind."""
     children = content.root.children
@@ -105,6 +142,8 @@ def redis_value_of(content: Content) -> RedisValue | None:
             return content.root.text
         case Kind.SET:
             return sorted(children)
+        case Kind.ZSET:
+            return {name: score for score, name in content.root.ranking}
         case Kind.HASH:
             return {name: children[name].text for name in sorted(children)}
     return None

@@ -164,7 +164,7 @@ class Pages(Generic[_Given, _Done]):
 
     def _decoded(self, result: Result) -> _Done | DynamoError:
         if result.error is not None:
-            return _error_of(result, is_read=self._is_read)
+            return error_of(result, is_read=self._is_read)
         try:
             return self._operation.decode(result)
         except DynamoError as error:
@@ -208,7 +208,7 @@ def key_bytes(key: Name) -> bytes:
     return check_key(name_bytes(key))
 
 
-def _error_of(result: Result, *, is_read: bool) -> DynamoError:
+def error_of(result: Result, *, is_read: bool) -> DynamoError:
     """The error that a single request with this result would raise."""
     said = result.error or ""
     if result.status == 429:

@@ -1,6 +1,7 @@
 """The arguments and help of `dynamo import` and `dynamo export`, and their course."""
 
 import codecs
+import importlib.util
 import io
 import tempfile
 import time
@@ -59,6 +60,7 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
         "dynamo import fruit fruit.jsonl",
         "dynamo import users users.csv --key email --replace",
         "zcat fruit.jsonl.gz | dynamo import fruit -",
+        "dynamo import --from redis://old:6379",
     ),
 )
 @asks_nodes
@@ -77,10 +79,16 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @options.ttl
 @options.w
 @retry_option
-@_bucket
+@click.option("--from", "source", metavar="URL", help="Read a Redis server instead of a file.")
+@click.option("--dry-run", is_flag=True, help="With --from: only tell what can move.")
+@click.option(
+    "--skip-unsupported", is_flag=True, help="With --from: go on if some keys cannot move."
+)
+@click.argument("name", metavar="[BUCKET", required=False)
 @click.argument(
     "path",
-    metavar="FILE",
+    metavar="FILE]",
+    required=False,
     type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
 )
 def import_(
@@ -96,18 +104,53 @@ def import_(
     ttl_s: float | None,
     w: Quorum | None,
     retry_s: float,
-    name: str,
-    path: Path,
+    source: str | None,
+    dry_run: bool,
+    skip_unsupported: bool,
+    name: str | None,
+    path: Path | None,
 ) -> None:
-    """Load keys from a JSON Lines or CSV file.
+    """Load keys from a JSON Lines or CSV file, or from Redis.
 
     Each record of FILE (`-` for standard input) has a key and a value, as `dynamo export` writes
     them. For any other records, name the key's field or column with --key.
 
     Keys that have a value in BUCKET are skipped and counted, so an import can be run again. A file
     is checked before anything is stored; a pipe is stored up to its first wrong line. With --type
-    redis, BUCKET is a database from 0 to 15, and gets strings, hashes and sets for Redis clients.
+    redis, BUCKET is a database from 0 to 15, and gets keys for Redis clients.
+
+    With --from, all databases of a Redis server are checked, copied with their expiries, and
+    compared. A URL that ends in a number names one database, and BUCKET may give it another number.
     """
+    importer = partial(Importer, options=write_options(w, ttl_s), replaces=replace, retry_s=retry_s)
+    if source is not None:
+        of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)
+        if any(one is not None for one in of_files) or bucket_type not in ("default", "redis"):
+            raise click.UsageError(
+                "--from takes no FILE, --type, --ttl, --objects, or option for a file's format"
+            )
+        if importlib.util.find_spec("redis") is None:
+            raise click.ClickException(
+                "--from needs redis-py. In the directory of the source: pip install '.[redis]'"
+            )
+        from dynamo.commands.transfer.from_redis import import_from
+
+        with _client(urls) as client:
+            import_from(
+                source,
+                name,
+                client,
+                urls,
+                importer,
+                is_dry=dry_run,
+                skips_unfit=skip_unsupported,
+                retry_s=retry_s,
+            )
+        return
+    if name is None or path is None:
+        raise click.UsageError("Missing argument: give BUCKET and FILE, or --from URL.")
+    if dry_run or skip_unsupported:
+        raise click.UsageError("--dry-run and --skip-unsupported need --from")
     if value is not None and key is None:
         raise click.UsageError("--value needs --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):
@@ -133,10 +176,8 @@ def import_(
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
-        writes = write_options(w, ttl_s)
-        importer = Importer(bucket, requests, writes, replaces=replace, retry_s=retry_s)
         summary = Summary(destination.ttl_s if ttl_s is None else 0)
-        _import(importer, storable(read(file, Progress.say)), summary, total)
+        _import(importer(bucket, requests), storable(read(file, Progress.say)), summary, total)
 
 
 def _import(
@@ -146,12 +187,12 @@ def _import(
 
     def tell(page: list[Done]) -> bool:
         before = summary.total
-        summary.add(page)
+        goes_on = summary.add(page)
         if total is not None:
             progress.at(summary.total, summary.total)
         elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # its end is not known
             Progress.say(f"importing: {many(summary.total, 'key')}")
-        return not summary.failed
+        return goes_on
 
     try:
         importer.run(entries, tell)

@@ -15,6 +15,7 @@ from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
+from dynamo.core.transfers import is_sorted_set
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest
 
@@ -87,16 +88,18 @@ class Destination:
     def _checked(self, sibling: Sibling, is_alone: bool) -> Sibling:
         value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
         is_redis = self.is_redis and not sibling.is_object
-        is_collection = value.content_type in (redis_values.HASH_TYPE, redis_values.SET_TYPE)
+        is_collection = value.content_type in redis_values.COLLECTIONS
         if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
             raise BadRequest(
-                "only a Redis database takes hashes and sets, and no bucket other data types: use"
-                " `dynamo dump` and `dynamo restore`"
+                "only a Redis database takes hashes, sets and sorted sets, and no bucket other data"
+                " types: use `dynamo dump` and `dynamo restore`"
             )
         if is_redis:
             if not is_alone:
                 raise BadRequest("a Redis key has no siblings: keep one, or give --objects")
             held = redis_values.as_redis_value(value)
+            if limits and limits.level < 3 and is_sorted_set(held):
+                raise BadRequest("a sorted set needs level 3: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
         else:
             size_bytes = value_bytes(value)

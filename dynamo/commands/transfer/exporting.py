@@ -40,6 +40,12 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = N
     return count
 
 
+def listed(spool: IO[bytes]) -> Iterator[list[bytes]]:
+    """The keys of `list_into`, for one bulk request at a time."""
+    while keys := [bytes.fromhex(line.decode()) for line in itertools.islice(spool, KEYS_MAX)]:
+        yield keys
+
+
 def may_have_ttl(bucket: SyncBucketClient) -> bool:
     """Whether values expire by a property of the bucket; True if that may not be read."""
     try:
@@ -56,16 +62,16 @@ def read_listed(
     Raises:
         DynamoError: one cannot be read.
     """
-    while keys := [bytes.fromhex(line.decode()) for line in itertools.islice(spool, KEYS_MAX)]:
+    for keys in listed(spool):
         inexact = []
-        for key, found in _all(partial(bucket.get_each, sloppy_quorum=False), keys, retry_s):
+        for key, found in all_of(partial(bucket.get_each, sloppy_quorum=False), keys, retry_s):
             if database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
                 inexact.append(key)
             else:
                 yield key, found
         while database and (some := inexact[:_EXACT_KEYS_MAX]):
             del inexact[:_EXACT_KEYS_MAX]
-            for key, held in _all(database.read, some, retry_s):
+            for key, held in all_of(database.read, some, retry_s):
                 if held is None:  # deleted since, or a plain object
                     yield key, bucket.get(key, sloppy_quorum=False)
                 else:
@@ -76,11 +82,12 @@ def read_listed(
                     )
 
 
-def _all(
+def all_of(
     read: Callable[[Sequence[bytes]], Iterable[tuple[bytes, _T | DynamoError]]],
     keys: Sequence[bytes],
     retry_s: float,
 ) -> Iterator[tuple[bytes, _T]]:
+    """Each key with what `read` finds. Raises the error of one that cannot be read."""
     for key, found in patiently(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(

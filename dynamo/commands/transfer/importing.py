@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from dynamo.client.bulk.writes import Put
 from dynamo.client.options import PutOptions
@@ -20,11 +20,10 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
 from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.redis_values import as_shown
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.retries import each_of, patiently
 from dynamo.core.codec import encode_context
-from dynamo.core.datatypes.as_objects import as_texts, to_json
-from dynamo.core.datatypes.content import Shown
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.lifetimes import TTL_S_MIN
 from dynamo.core.transfers import RedisWrite
@@ -85,7 +84,7 @@ class Importer:
         at_work: deque[tuple[Sequence[bytes], Future[list[Done]]]] = deque()
         with ThreadPoolExecutor(PAGES_AT_ONCE) as threads:
             try:
-                for page in _pages(entries):
+                for page in pages_of(entries):
                     while len(at_work) == PAGES_AT_ONCE or not all(
                         page.keys().isdisjoint(keys) for keys, _ in at_work
                     ):
@@ -157,7 +156,7 @@ class Importer:
         return Outcome.EQUAL if is_equal else Outcome.KEPT
 
 
-def _pages(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
+def pages_of(entries: Iterable[Entry]) -> Iterator[dict[bytes, Entry]]:
     """Pages with distinct keys. If `entries` raises, the entries before that are in one too."""
     page: dict[bytes, Entry] = {}
     size_bytes = 0
@@ -178,7 +177,7 @@ def _as_read(sibling: Sibling) -> Value:
     """The value as a read would show it."""
     if sibling.redis is None or isinstance(sibling.redis, bytes):
         return sibling.value
-    return Value(body=to_json(as_texts(cast("Shown", sibling.redis))))
+    return Value(body=as_shown(sibling.redis)[1])
 
 
 def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:

@@ -70,7 +70,7 @@ class Sibling(msgspec.Struct, frozen=True):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """All that a file has for a key, from this line on."""
+    """All that a file has for a key, from this line on. The line is 0 for a key of a server."""
 
     line: int
     key: bytes

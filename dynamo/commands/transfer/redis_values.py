@@ -1,23 +1,32 @@
 r"""Keys of Redis clients as the values of records.
 
-A record has them as HTTP shows them: a string as it is, a hash or a set as JSON, with a content
+A record has them as HTTP shows them: a string as it is, any other as JSON, with a content
 type that says which. But HTTP shows a byte that is no UTF-8 as the text `\xff`, which a member may
 also contain. So an export writes that byte as `\udcff`, and a backslash before `xff` as `\u005c`.
 """
 
 import json
+import math
 import re
-from typing import Final
+from typing import Final, cast
 
 from dynamo.core.bulk import BINARY_TYPE
-from dynamo.core.datatypes.as_objects import to_json
+from dynamo.core.datatypes.as_objects import as_number, as_texts, to_json
+from dynamo.core.datatypes.content import Shown
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import RedisValue
+from dynamo.core.transfers import RedisValue, is_sorted_set
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 HASH_TYPE: Final = "application/riak_hash"
 SET_TYPE: Final = "application/riak_set"
+SORTED_SET_TYPE: Final = "application/riak_zset"
+COLLECTIONS: Final = {
+    HASH_TYPE: "a hash is a JSON object of strings or numbers",
+    SET_TYPE: "a set is a JSON array of strings or numbers",
+    SORTED_SET_TYPE: 'a sorted set is a JSON object of numbers, "inf" or "-inf"',
+}
+"""Their content types, each with its form."""
 
 _BYTE_OR_TEXT: Final = re.compile(rb"\\\\(?=x[89a-f][0-9a-f])")
 _KEY_BYTES: Final = 128
@@ -27,12 +36,12 @@ _MEMBER_BYTES: Final = 40
 
 def is_of_redis(value: Value) -> bool:
     """Whether HTTP shows a key of Redis clients so."""
-    return value.content_type in (BINARY_TYPE, HASH_TYPE, SET_TYPE) and not _has_metadata(value)
+    return value.content_type in (BINARY_TYPE, *COLLECTIONS) and not _has_metadata(value)
 
 
 def may_be_inexact(value: Value) -> bool:
-    """Whether this is a hash or set whose bytes cannot be told from its JSON."""
-    return value.content_type in (HASH_TYPE, SET_TYPE) and bool(_BYTE_OR_TEXT.search(value.body))
+    """Whether this is a collection whose bytes cannot be told from its JSON."""
+    return value.content_type in COLLECTIONS and bool(_BYTE_OR_TEXT.search(value.body))
 
 
 def as_value(held: RedisValue) -> Value:
@@ -40,10 +49,17 @@ def as_value(held: RedisValue) -> Value:
     if isinstance(held, bytes):
         return Value(body=held, content_type=BINARY_TYPE)
     if isinstance(held, list):
-        body, content_type = to_json([*map(_text, held)]), SET_TYPE
+        body = to_json([*map(_text, held)])
     else:
-        body, content_type = to_json({_text(n): _text(v) for n, v in held.items()}), HASH_TYPE
-    return Value(body=_BYTE_OR_TEXT.sub(rb"\\u005c", body), content_type=content_type)
+        shown = (_text(one) if isinstance(one, bytes) else as_number(one) for one in held.values())
+        body = to_json(dict(zip(map(_text, held), shown, strict=True)))
+    return Value(body=_BYTE_OR_TEXT.sub(rb"\\u005c", body), content_type=_type_of(held))
+
+
+def as_shown(held: RedisValue) -> tuple[str, bytes]:
+    """The content type and the body that a read by HTTP has."""
+    body = held if isinstance(held, bytes) else to_json(as_texts(cast("Shown", held)))
+    return _type_of(held), body
 
 
 def as_redis_value(value: Value) -> RedisValue:
@@ -54,24 +70,25 @@ def as_redis_value(value: Value) -> RedisValue:
     """
     if _has_metadata(value):
         raise BadRequest("a Redis key has no metadata: remove it, or give --objects")
-    if value.content_type not in (HASH_TYPE, SET_TYPE):
+    if value.content_type not in COLLECTIONS:
         return value.body
     if may_be_inexact(value):
         raise BadRequest(
             r"a member has a text such as \xff, which an export of release 0.2.0 also wrote for"
             r" that byte. Export again, or write the byte as \udcff and the text as \u005cxff"
         )
-    is_hash = value.content_type == HASH_TYPE
     try:
-        said = _decoded(value.body)
-        if said and is_hash and isinstance(said, dict):
-            return dict(sorted((_bytes(name), _bytes(text)) for name, text in said.items()))
-        if said and not is_hash and isinstance(said, list):
-            return sorted({*map(_bytes, said)})
+        match value.content_type, _decoded(value.body):
+            case kind, dict(said) if said and kind == HASH_TYPE:
+                return dict(sorted((_bytes(name), _bytes(text)) for name, text in said.items()))
+            case kind, dict(said) if said and kind == SORTED_SET_TYPE:
+                ranking = sorted((_score(text), _bytes(name)) for name, text in said.items())
+                return {name: score for score, name in ranking}
+            case kind, list(members) if members and kind == SET_TYPE:
+                return sorted({*map(_bytes, members)})
     except (ValueError, RecursionError):
         pass
-    form = "a hash is a JSON object" if is_hash else "a set is a JSON array"
-    raise BadRequest(f"{form} of 1 to {MEMBERS_MAX} strings or numbers")
+    raise BadRequest(f"{COLLECTIONS[value.content_type]}, and has 1 to {MEMBERS_MAX} of them")
 
 
 def stored_bytes(held: RedisValue) -> int:
@@ -79,7 +96,23 @@ def stored_bytes(held: RedisValue) -> int:
     if isinstance(held, bytes):
         return _KEY_BYTES + len(held)
     texts = [*held, *held.values()] if isinstance(held, dict) else held
-    return _KEY_BYTES + _MEMBER_BYTES * len(held) + sum(map(len, texts))
+    return (
+        _KEY_BYTES
+        + _MEMBER_BYTES * len(held)
+        + sum(len(one) for one in texts if isinstance(one, bytes))
+    )
+
+
+def _type_of(held: RedisValue) -> str:
+    if isinstance(held, dict):
+        return SORTED_SET_TYPE if is_sorted_set(held) else HASH_TYPE
+    return SET_TYPE if isinstance(held, list) else BINARY_TYPE
+
+
+def _score(text: object) -> float:
+    if math.isnan(score := float(_bytes(text))):
+        raise ValueError
+    return score
 
 
 def _decoded(body: bytes) -> object:

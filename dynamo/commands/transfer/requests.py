@@ -1,22 +1,25 @@
-"""The requests of `core/transfers.py`: the limits of a bucket, and single keys of Redis clients.
+"""The requests of `core/transfers.py`: the limits of a bucket, and keys of Redis clients.
 
 Each call runs an event loop of its own, so any thread can make it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec import Raw
 
 from dynamo.client.answers import expect, is_not_found
+from dynamo.client.bulk.pages import error_of
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
 from dynamo.client.requests import Request
 from dynamo.commands.dump_requests import DumpClient, without_older_nodes
+from dynamo.core.bulk import Results
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.transfers import Limits, RedisKey, RedisWrite
+from dynamo.core.transfers import PAGE_BYTES_MAX, Limits, RedisKey, RedisPage, RedisWrite
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.terminal.options import credentials
 
@@ -25,6 +28,8 @@ KEYS_AT_ONCE: Final = 8
 _Done = TypeVar("_Done")
 
 _FEATURE: Final = "import and export of Redis keys"
+_NOT_SENT: Final = "not sent, because an earlier request failed"
+_FRAMING_BYTES: Final = 16  # of a page, and of each key in it
 
 
 class Requests:
@@ -53,7 +58,7 @@ class Requests:
             raise BadAnswer(f"not the limits of a bucket: {error}", definite=True) from None
 
     def read(self, keys: Sequence[bytes]) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
-        """What each key holds; None if it is no string, hash or set."""
+        """What each key holds; None if it is no key of Redis clients."""
 
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
             options = [("sloppy_quorum", False)]
@@ -73,15 +78,37 @@ class Requests:
         self, keys: Sequence[bytes], given: Callable[[bytes], RedisWrite], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
         """Whether each key was stored. `given` is asked just before, so that no TTL grows."""
+        done: list[tuple[bytes, bool | DynamoError]] = []
 
-        async def store(client: DumpClient, key: bytes) -> bool:
-            options, body = [("w", w), ("dw", w)], encode(given(key))
-            request = Request(method="PUT", path=self._path_of(key), options=options, body=body)
-            answer = await client.ask(request, _FEATURE)
-            expect(answer, 204, 412, read=False)
-            return answer.status == 204
+        async def run() -> None:
+            async with DumpClient(self._urls, self._login) as client:
+                for page in _pages((key, encode(given(key))) for key in keys):
+                    try:
+                        done.extend(await self._store(client, page, w))
+                    except DynamoError as error:  # each further page would fail too
+                        done.extend((key, error) for key, _ in page)
+                        unsent = error if error.definite else Unreachable(_NOT_SENT)
+                        done.extend((key, unsent) for key in keys[len(done) :])
+                        return
 
-        return self._each(store, keys)
+        asyncio.run(run())
+        return done
+
+    async def _store(
+        self, client: DumpClient, page: list[tuple[bytes, Raw]], w: Quorum | None
+    ) -> list[tuple[bytes, bool | DynamoError]]:
+        path, options = f"{bucket_path(self.bucket)}/redis", [("w", w), ("dw", w)]
+        request = Request(method="POST", path=path, options=options, body=encode(RedisPage(page)))
+        answer = await client.ask(request, _FEATURE)
+        expect(answer, 200, read=False)
+        try:
+            results = msgspec.json.decode(answer.body, type=Results).results
+            return [
+                (key, error_of(one, is_read=False) if one.error else one.status == 204)
+                for (key, _), one in zip(page, results, strict=True)
+            ]
+        except (msgspec.DecodeError, ValueError) as error:
+            raise BadAnswer(f"not a result for each key: {error}") from None
 
     def _path_of(self, key: bytes) -> str:
         return key_path(Key(*self.bucket, key), "redis")
@@ -98,7 +125,7 @@ class Requests:
             for key in left:
                 try:
                     if is_silent:
-                        raise Unreachable("not sent, because an earlier request failed")
+                        raise Unreachable(_NOT_SENT)
                     done.append((key, await ask(client, key)))
                 except DynamoError as error:
                     is_silent |= isinstance(error, Unreachable | Lost | DeadlineExceeded)
@@ -110,3 +137,18 @@ class Requests:
 
         asyncio.run(run())
         return done
+
+
+def _pages(writes: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, Raw]]]:
+    """Keys with their encoded writes, for one request each. A large one is alone."""
+    page: list[tuple[bytes, Raw]] = []
+    page_bytes = _FRAMING_BYTES
+    for key, write in writes:
+        size_bytes = len(key) + len(write) + _FRAMING_BYTES
+        if page and page_bytes + size_bytes > PAGE_BYTES_MAX:
+            yield page
+            page, page_bytes = [], _FRAMING_BYTES
+        page.append((key, Raw(write)))
+        page_bytes += size_bytes
+    if page:
+        yield page

@@ -27,21 +27,21 @@ class Summary:
         self.total = self.failed = 0
         self._counts = Counter[Outcome]()
         self._with_siblings = 0
-        self._first_lines: dict[Outcome, list[int]] = {outcome: [] for outcome in Outcome}
+        self._first: dict[Outcome, list[int | str]] = {outcome: [] for outcome in Outcome}
         self._errors: list[str] = []
 
-    def add(self, page: list[Done]) -> None:
-        """Count a page."""
+    def add(self, page: list[Done]) -> bool:
+        """Count a page. Returns whether no entry has failed so far."""
         self.total += len(page)
         for entry, outcome in page:
             if isinstance(outcome, DynamoError):
                 self.failed += 1
                 if self.failed <= _NAMED_MAX:
-                    key = one_line(entry.key.decode(errors="surrogateescape"))
                     doubt = "" if outcome.definite else "; it may be stored anyway"
                     if len(entry.siblings) > 1:
                         doubt = "; if only some of its siblings are stored, it needs --replace"
-                    self._errors.append(f"line {entry.line}, key {key:.80}: {outcome}{doubt}")
+                    line = f"line {entry.line}, " if entry.line else ""
+                    self._errors.append(f"{line}key {key_text(entry.key)}: {outcome}{doubt}")
                 continue
             self._counts[outcome] += 1
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
@@ -51,7 +51,8 @@ class Summary:
                     for one in entry.siblings
                 )
             if self._counts[outcome] <= _NAMED_MAX:
-                self._first_lines[outcome].append(entry.line)
+                self._first[outcome].append(entry.line or key_text(entry.key))
+        return not self.failed
 
     def lines(self) -> Iterator[str]:
         """The number of keys that were written, and a line for each other thing that happened."""
@@ -85,6 +86,13 @@ class Summary:
         return "\n".join([stopped, *self._errors])
 
     def _where(self, outcome: Outcome) -> str:
-        lines, count = self._first_lines[outcome], self._counts[outcome]
-        more = ", ..." if count > len(lines) else ""
-        return f"{'line' if count == 1 else 'lines'} {', '.join(map(str, lines))}{more}"
+        first, count = self._first[outcome], self._counts[outcome]
+        places = ", ".join(map(str, first)) + (", ..." if count > len(first) else "")
+        if isinstance(first[0], str):
+            return places
+        return f"{'line' if count == 1 else 'lines'} {places}"
+
+
+def key_text(key: bytes) -> str:
+    """A key for a message."""
+    return f"{one_line(key.decode(errors='surrogateescape')):.80}" or '""'

@@ -135,20 +135,22 @@ class BulkRequests:
             else:
                 kind.show(result, done)
         for result, failure in failures:
-            self._show_failure(result, failure, is_read=kind.method == "GET")
+            show_failure(self._api, result, failure, is_read=kind.method == "GET")
         return Reply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
 
-    def _show_failure(self, result: Result, error: DynamoError, *, is_read: bool) -> None:
-        if isinstance(error, QuorumError):
-            self._api.cluster.explain(error)
-        reply = reply_to(error, "GET")  # without the words for what the fields say
-        result.status = reply.status
-        result.error = reply.body.decode("utf-8", "replace").strip()
-        result.definite = is_read or error.definite
-        if isinstance(error, TooManyRequests):
-            result.retry_after_s = round(error.retry_after_s, 3)
-        elif isinstance(error, RequestError) and not result.definite:
-            result.acks = error.acks
+
+def show_failure(api: Api, result: Result, error: DynamoError, *, is_read: bool) -> None:
+    """Fill in the result of a key that has failed."""
+    if isinstance(error, QuorumError):
+        api.cluster.explain(error)
+    reply = reply_to(error, "GET")  # without the words for what the fields say
+    result.status = reply.status
+    result.error = reply.body.decode("utf-8", "replace").strip()
+    result.definite = is_read or error.definite
+    if isinstance(error, TooManyRequests):
+        result.retry_after_s = round(error.retry_after_s, 3)
+    elif isinstance(error, RequestError) and not result.definite:
+        result.acks = error.acks
 
 
 _GETS: Final = Decoder(Items[Item | str])

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core import bulk
+from dynamo.core import bulk, transfers
 from dynamo.core.figures import Figure
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import Target
@@ -66,6 +66,12 @@ class Resources:
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)
-        self.transfers = TransferRequests(api, bodies)
+        self.transfers = TransferRequests(
+            api,
+            BodyReader(
+                body_bytes_max=api.config.object_bytes_max + transfers.PAGE_BYTES_MAX,
+                reading_bytes_max=api.memory_bytes_max,
+            ),
+        )
         self.admin = AdminRequests(api)
         self.reports = api.admin

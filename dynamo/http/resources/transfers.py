@@ -6,24 +6,35 @@ import msgspec
 
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
-from dynamo.core.datatypes.operations import Add, Assign, Update
+from dynamo.api.keys import Work
+from dynamo.core import bulk
+from dynamo.core.datatypes.operations import Add, Assign, Result, Update
 from dynamo.core.dumps.contents import decode, encode
-from dynamo.core.ids import Bucket, Key
-from dynamo.core.transfers import Limits, RedisEdit, RedisKey, RedisWrite, redis_value_of
-from dynamo.errors import BadRequest, LevelTooLow, NotPresent
+from dynamo.core.ids import Bucket, Key, check_key
+from dynamo.core.transfers import (
+    PAGE_BYTES_MAX,
+    Limits,
+    RedisEdit,
+    RedisKey,
+    RedisPage,
+    RedisWrite,
+    redis_value_of,
+)
+from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
+from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import Parameters, parse_parameters
 from dynamo.http.paths import Target
-from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, Reply, text
+from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, Reply
 from dynamo.http.request import Request
+from dynamo.http.resources.bulk import show_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
 
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
-_EXISTS: Final = text(412, "the key has a value, which stays\n")
 
 
 class TransferRequests:
-    """Handlers for the paths `limits` and `redis/{key}` of a bucket."""
+    """Handlers for the paths `limits`, `redis` and `redis/{key}` of a bucket."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._api = api
@@ -45,7 +56,8 @@ class TransferRequests:
 
     async def read(self, request: Request, target: Target, query: str) -> Reply:
         """GET of a key of Redis clients, with all its bytes."""
-        key, wanted, timeout_s = self._parsed(target, query)
+        wanted, timeout_s = self._parsed(target, query)
+        key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(key, wanted.asked, timeout_s)
         value = None if found.content is None else redis_value_of(found.content)
         if value is None:
@@ -53,19 +65,38 @@ class TransferRequests:
         return Reply(200, _HEAD, encode(RedisKey(value, found.left_ms)))
 
     async def store(self, request: Request, target: Target, query: str) -> Reply:
-        """PUT of a key of Redis clients: its value and its expiry are one write."""
-        key, wanted, timeout_s = self._parsed(target, query)
+        """POST of keys of Redis clients. The value and the expiry of each are one write."""
+        api, (wanted, timeout_s) = self._api, self._parsed(target, query)
         body = await self._bodies.read(request)
         if isinstance(body, Reply):
             return body
-        given = decode(body, RedisWrite)
-        update = Update(given.operations(self._api.cluster_ms()), is_atomic=True)
-        results = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
-        return CHANGED if given.replaces or results[0].number else _EXISTS
+        now_ms, page = api.cluster_ms(), decode(body, RedisPage).writes
+        if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
+            raise BadRequest(f"a page of several keys has at most {PAGE_BYTES_MAX} bytes")
+        keys = [Key(target.bucket_type, target.bucket, check_key(name)) for name, _ in page]
+        writes = [decode(bytes(write), RedisWrite) for _, write in page]
+
+        def work(at: int, _left_s: float) -> Work[list[Result]]:
+            """A key that is begun gets all of the time, so that its outcome is known."""
+            update = Update(writes[at].operations(now_ms), is_atomic=True)
+            return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
+
+        allowed, refusal = api.logins.check_rate(request.derived[credentials_in], len(keys))
+        done = await api.keys.many(keys[:allowed], work, timeout_s, admitted=1)
+        results = [bulk.Result(*bulk.text_or_binary(name)) for name, _ in page]
+        done += [refusal] * (len(keys) - allowed) if refusal else []
+        for result, write, outcome in zip(results, writes, done, strict=True):
+            if isinstance(outcome, DynamoError):
+                show_failure(api, result, outcome, is_read=False)
+            else:
+                result.status = 204 if write.replaces or outcome[0].number else 412
+        failed = sum(result.error is not None for result in results)
+        return Reply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
 
     async def edit(self, request: Request, target: Target, query: str) -> Reply:
         """POST of one change of a key of Redis clients."""
-        key, wanted, timeout_s = self._parsed(target, query)
+        wanted, timeout_s = self._parsed(target, query)
+        key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)
         if isinstance(body, Reply):
             return body
@@ -81,13 +112,12 @@ class TransferRequests:
             raise NotPresent("there is no such key, field or member")
         return CHANGED
 
-    def _parsed(self, target: Target, query: str) -> tuple[Key, Parameters, float]:
+    def _parsed(self, target: Target, query: str) -> tuple[Parameters, float]:
         wanted = parse_parameters(query)
         wanted.check_without_ttl()
         if not self._is_database(target):
             raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
-        timeout_s = wanted.within_s(self._api.config.request_timeout_s)
-        return Key(target.bucket_type, target.bucket, target.key), wanted, timeout_s
+        return wanted, wanted.within_s(self._api.config.request_timeout_s)
 
     def _is_database(self, target: Target) -> bool:
         try:

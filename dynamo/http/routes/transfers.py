@@ -11,6 +11,7 @@ from dynamo.http.openapi.answers import (
     WITH_BODY,
     answer,
     done,
+    in_json,
     shared,
 )
 from dynamo.http.openapi.parameters import READING, WRITING
@@ -71,22 +72,21 @@ def routes() -> Iterator[Route]:
             **ALWAYS,
             "200": answer("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
             "400": shared("BadRead"),
-            "404": answer("The key holds no string, hash or set.", TEXT_BODY, ("Vary",)),
+            "404": answer("The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)),
         },
         (*READING, *_ANY),
         needs=(Permission.GET,),
         tag=DATATYPES,
     )
     yield Route(
-        "PUT",
-        f"{_BUCKET}/redis/{{key}}",
+        "POST",
+        f"{_BUCKET}/redis",
         lambda on: on.transfers.store,
-        "storeRedisKey",
-        "Store a key of Redis clients, for an import.",
+        "storeRedisKeys",
+        "Store keys of Redis clients, for an import.",
         {
             **WITH_BODY,
-            "204": done("It is stored."),
-            "412": answer("The key has a value, and was not to be replaced.", TEXT_BODY),
+            "200": in_json("A result for each key: 204, or 412 if its value stays.", "BulkResults"),
         },
         (*WRITING, *_ANY),
         needs=(Permission.PUT,),

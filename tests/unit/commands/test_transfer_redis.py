@@ -29,11 +29,12 @@ async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, 
     await at.ask("INCRBY", "count", "5")
     await at.ask("HSET", "hash", b"\xff", "\\xff", "n", "1")
     await at.ask("SADD", "set", "a", "ä")
+    await at.ask("ZADD", "ranks", "0.1", b"\xff", "-inf", "\\xff", "1e300", "z")
     await at.ask("EXPIRE", "set", "3600")
     async with Client([at.url]) as client:
         plain = Value(body=b"x", content_type="text/plain")
         await client.bucket("0", bucket_type="redis").put("plain", plain)
-    path = str(tmp_path / name)
+    path, ranks = str(tmp_path / name), await at.ask("ZRANGE", "ranks", 0, -1, "WITHSCORES")
     assert (await run(at, "export", "--type", "redis", "0", path)).exit_code == 0
     await at.ask("HSET", "hash", "later", "1")
     await at.ask("EXPIRE", "hash", "5")
@@ -43,12 +44,13 @@ async def test_each_kind_comes_back_with_its_bytes_and_its_expiry(at, tmp_path, 
         assert await at.ask("MGET", "text", "far", "count") == [b"\xff\0", b"", b"5"]
         assert await at.ask("HGETALL", "hash") == [b"n", b"1", b"\xff", b"\\xff"]
         assert await at.ask("SMEMBERS", "set") == [b"a", "ä".encode()]
+        assert await at.ask("ZRANGE", "ranks", 0, -1, "WITHSCORES") == ranks
         assert await at.ask("TYPE", "plain") == "object"
         ttls_s = [await at.ask("TTL", key) for key in ("text", "set", "far", "count", "hash")]
         assert ttls_s[3:] == [-1, -1]
         assert ttls_s[:3] == pytest.approx([3600, 3600, 1800000000000], abs=100, rel=0)
     again = await run(at, "import", "--type", "redis", "1", path)
-    assert "6 keys with the same value" in again.stdout
+    assert "7 keys with the same value" in again.stdout
     assert await at.ask("INCR", "count") == 6
 
 

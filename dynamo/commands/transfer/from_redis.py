@@ -1,0 +1,243 @@
+"""The course of `dynamo import --from`: a dry run, the import, and a comparison.
+
+Each of the three reads all keys of the server anew, so none of them keeps any.
+"""
+
+import itertools
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, NamedTuple
+
+import click
+
+from dynamo.api.databases import DATABASES
+from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.client.values import Found
+from dynamo.commands.dump_requests import Progress
+from dynamo.commands.transfer import redis_values
+from dynamo.commands.transfer.exporting import all_of, list_into, listed
+from dynamo.commands.transfer.importing import Importer, pages_of
+from dynamo.commands.transfer.records import Entry, Sibling
+from dynamo.commands.transfer.redis_source import TOO_LARGE, Held, Source, Unfit
+from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.summary import Summary, key_text
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.expiry import NEVER_MS
+from dynamo.core.ids import KEY_BYTES_MAX
+from dynamo.core.reports.wording import many
+from dynamo.core.transfers import Limits, is_sorted_set
+
+EXPIRY_SLACK_S: Final = 5.0
+"""A TTL starts anew when its request arrives, so a key lives a little longer than it would have."""
+
+_NAMED_MAX: Final = 5
+_REASONS_MAX: Final = 50
+
+
+class Target(NamedTuple):
+    """The database that gets the keys of one of the server's."""
+
+    bucket: SyncBucketClient
+    importer: Importer
+
+
+class Findings:
+    """Keys, counted by what is to be said of them, with the first few names."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._by_reason: dict[str, tuple[int, list[str]]] = {}
+
+    def add(self, database: int, key: bytes, why: str) -> None:
+        """Count a key."""
+        self.count += 1
+        reason = f"database {database}, {why}"
+        if reason not in self._by_reason and len(self._by_reason) >= _REASONS_MAX:
+            reason = "other reasons"
+        count, names = self._by_reason.get(reason, (0, []))
+        if count < _NAMED_MAX:
+            names.append(key_text(key))
+        self._by_reason[reason] = count + 1, names
+
+    def say(self, heading: str) -> None:
+        """Print them, if there are any."""
+        if self.count:
+            _say(f"{heading}:")
+        for reason, (count, names) in self._by_reason.items():
+            more = ", ..." if count > len(names) else ""
+            _say(f"  {reason}: {many(count, 'key')} ({', '.join(names)}{more})")
+
+
+class Migration:
+    """Moves the keys of one server."""
+
+    def __init__(
+        self,
+        source: Source,
+        sizes: dict[int, int],
+        targets: dict[int, Target],
+        limits: Limits,
+        retry_s: float,
+    ) -> None:
+        """`sizes` and `targets` are by the server's databases; one with no target cannot move."""
+        self._source = source
+        self._sizes = sizes
+        self._targets = targets
+        self._limits = limits
+        self._retry_s = retry_s
+
+    def check(self) -> int:
+        """The dry run. Returns how many keys cannot move."""
+        unfit, sketches, count = Findings(), Findings(), 0
+        for database, entries in self._databases("checking", unfit):
+            for entry in entries:
+                count += 1
+                if entry.siblings[0].value.body.startswith(b"HYLL"):
+                    sketches.add(database, entry.key, "a HyperLogLog")
+        _say(f"{many(count, 'key')} of {self._source.address} can move")
+        sketches.say("these move as strings, and there is no PFCOUNT here")
+        unfit.say(f"{many(unfit.count, 'key')} cannot move")
+        return unfit.count
+
+    def copy(self) -> None:
+        """The import. It stops after a page in which a key has failed."""
+        summary = Summary(0)
+        try:
+            for database, entries in self._databases("importing", Findings()):
+                if target := self._targets.get(database):
+                    target.importer.run(entries, summary.add)
+                if summary.failed:
+                    raise click.ClickException(summary.failure())
+        finally:
+            for line in summary.lines():
+                _say(line)
+
+    def compare(self, *, allows_unfit: bool) -> int:
+        """Returns how many keys of the server are missing here, or different."""
+        differing, further, equal = Findings(), Findings(), 0
+        for database, entries in self._databases(
+            "comparing", Findings() if allows_unfit else differing
+        ):
+            for page in filter(None, pages_of(entries)):
+                read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
+                began_s = time.time()
+                for key, found in all_of(read, [*page], self._retry_s):
+                    if why := _difference(page[key].siblings[0], found, began_s, time.time()):
+                        differing.add(database, key, why)
+                    else:
+                        equal += 1
+        for database, target in self._targets.items():
+            with tempfile.TemporaryFile() as spool:
+                list_into(spool, target.bucket)
+                for keys in listed(spool):
+                    for key in self._source.lacks(database, keys):
+                        further.add(database, key, "only here")
+        _say(f"compared: {many(equal, 'key is', 'keys are')} equal")
+        further.say(
+            f"Redis does not have {many(further.count, 'key')}, which an import never deletes"
+        )
+        differing.say(many(differing.count, "key differs", "keys differ"))
+        return differing.count
+
+    def _databases(self, doing: str, unfit: Findings) -> Iterator[tuple[int, Iterator[Entry]]]:
+        """The entries of each database. Keys that cannot move go to `unfit` instead."""
+        total, counted = sum(self._sizes.values()) or 1, itertools.count(1)
+        progress = Progress(doing, total)
+
+        def entries(database: int) -> Iterator[Entry]:
+            for held in self._source.keys(database, self._limits.object_bytes_max):
+                count = next(counted)
+                progress.at(min(count, total), count)
+                if isinstance(held, Unfit):
+                    unfit.add(database, *held)
+                elif why := self._why_unfit(database, held):
+                    unfit.add(database, held.key, why)
+                else:
+                    value = redis_values.as_value(held.value)
+                    yield Entry(0, held.key, [Sibling(value, held.expires_at_s, redis=held.value)])
+
+        return ((database, entries(database)) for database in self._sizes)
+
+    def _why_unfit(self, database: int, held: Held) -> str | None:
+        if database not in self._targets:
+            return "the last database here is 15"
+        if not 0 < len(held.key) <= KEY_BYTES_MAX:
+            return f"a name that is empty or longer than {KEY_BYTES_MAX} bytes"
+        if not isinstance(held.value, bytes) and len(held.value) > MEMBERS_MAX:
+            return f"more than {MEMBERS_MAX} members"
+        if redis_values.stored_bytes(held.value) > self._limits.object_bytes_max:
+            return TOO_LARGE
+        if self._limits.level < 3 and is_sorted_set(held.value):
+            return "a sorted set, which needs level 3 (`dynamo cluster upgrade`)"
+        return None
+
+
+def _difference(theirs: Sibling, found: Found, began_s: float, ended_s: float) -> str | None:
+    """How a key here differs from the server's, by a read between these two instants."""
+    at_s = theirs.expires_at_s
+    if not found.exists:
+        return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"
+    assert theirs.redis is not None
+    value, shown = found.siblings[0], redis_values.as_shown(theirs.redis)
+    if len(found.siblings) > 1 or (value.content_type, value.body) != shown:
+        return "another value here"
+    ttl_s = found.ttls_s[0]
+    if at_s is None or ttl_s is None:
+        is_same = at_s is ttl_s
+    else:
+        since_s = min(at_s, NEVER_MS / 1000) - ttl_s
+        is_same = began_s - EXPIRY_SLACK_S <= since_s <= ended_s + EXPIRY_SLACK_S
+    return None if is_same else "another expiry here"
+
+
+def _say(line: str) -> None:
+    Progress.say(line, err=False)
+
+
+def import_from(
+    url: str,
+    database: str | None,
+    client: SyncClient,
+    urls: list[str],
+    importer: Callable[[SyncBucketClient, Requests], Importer],
+    *,
+    is_dry: bool,
+    skips_unfit: bool,
+    retry_s: float,
+) -> None:
+    """Import the databases of a server into those with their numbers, or one into `database`."""
+    source = Source(url)
+    names = [name.decode() for _, name in DATABASES]
+    if database is not None and (database not in names or source.named is None):
+        raise click.UsageError(
+            "with --from, BUCKET is a database from 0 to 15, for the one that the URL ends in"
+        )
+    limits = Requests(urls, DATABASES[0]).limits()
+    if limits is None or not limits.is_redis_database:
+        raise click.ClickException(
+            "this cluster takes no keys of Redis clients: upgrade all its nodes, run `dynamo"
+            " cluster upgrade`, and see that a type redis of your own has sloppy_quorum false"
+        )
+    with source.connected():
+        sizes, targets = source.sizes(), {}
+        for number in sizes:
+            if (name := database or str(number)) in names:
+                bucket = client.bucket(name, bucket_type=REDIS_TYPE)
+                requests = Requests(urls, DATABASES[int(name)])
+                targets[number] = Target(bucket, importer(bucket, requests))
+        migration = Migration(source, sizes, targets, limits, retry_s)
+        if migration.check() and not skips_unfit:
+            raise click.ClickException(
+                "Nothing was imported. To import the other keys, give --skip-unsupported."
+            )
+        if is_dry:
+            return
+        migration.copy()
+        if migration.compare(allows_unfit=skips_unfit):
+            raise click.ClickException(
+                "The comparison found differences. If Redis is still in use, stop its writers and"
+                " import again with --replace."
+            )

@@ -1,0 +1,107 @@
+"""`dynamo import --from` with a real `redis-server`."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.unit.commands.running import run
+from tests.unit.http.talk import serving
+from tests.unit.resp.talk import connected, door
+
+pytestmark = needs_redis
+
+
+@asynccontextmanager
+async def both(tmp_path, *options, **settings):
+    with redis_server(tmp_path, *options) as port:
+        async with door(**settings) as new, serving(new.node) as server, connected(port) as old:
+            at = SimpleNamespace(url=f"http://127.0.0.1:{server.port}")
+            at.old, at.new, at.node = old, new.talk, new.node
+
+            def imports(*words, login="", path=""):
+                return run(at, "import", "--from", f"redis://{login}127.0.0.1:{port}{path}", *words)
+
+            at.imports = imports
+            yield at
+
+
+async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_nothing(tmp_path):
+    reads = [
+        ("GET", b"\xff"),
+        ("GET", "empty"),
+        ("HMGET", "hash", b"\xff", "\\xff"),
+        ("SMISMEMBER", "set", 1, 2, 3),
+        ("SELECT", 15),
+        ("ZRANGE", "ranks", 0, -1, "WITHSCORES"),
+        ("MGET", *range(60)),
+    ]
+    async with both(tmp_path) as at:
+        await at.old.pipeline(
+            ("SET", b"\xff", b"\0\xfe", "EX", 3600),
+            ("SET", "empty", ""),
+            ("HSET", "hash", b"\xff", 1, "\\xff", 2),
+            ("SADD", "set", 1, 2),
+            ("SELECT", 15),
+            ("ZADD", "ranks", 0.1, "a", "-inf", "b", 1e300, "c"),
+            ("EXPIRE", "ranks", 600),
+            *[("SET", number, "v" * 5000) for number in range(60)],  # several requests
+            ("SELECT", 0),
+        )
+        assert (await at.imports("--dry-run")).exit_code == 0
+        assert await at.new.ask("DBSIZE") == 0
+        for told in ("imported 65 keys", "skipped 65 keys with the same value"):
+            done = await at.imports()
+            assert (done.exit_code, told in done.stdout) == (0, True), done.output
+        assert await at.new.pipeline(*reads) == await at.old.pipeline(*reads)
+        assert await at.new.ask("TTL", "ranks") == pytest.approx(600, abs=60)
+
+
+async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_path):
+    async with both(tmp_path, "--databases", 20, object_bytes_max=2**16) as at:
+        await at.old.pipeline(
+            ("SET", "fine", 1),
+            ("RPUSH", "jobs", 1),
+            ("SET", "", 1),
+            ("SET", "huge", "v" * 2**16),
+            ("HSET", "wide", "f", "v" * 2**18),
+            ("SADD", "crowd", *range(10_001)),
+            ("ZADD", "ranks", 1, "a"),
+            ("SELECT", 17),
+            ("SET", "beyond", 1),
+        )
+        at.node.view.level = 2
+        refused = await at.imports()
+        assert (refused.exit_code, await at.new.ask("DBSIZE")) == (1, 0)
+        for name in ("jobs", '""', "huge", "wide", "crowd", "ranks", "beyond"):
+            assert name in refused.stdout
+        assert (await at.imports("--skip-unsupported")).exit_code == 0
+        assert (await at.imports("0", path="/17")).exit_code == 0
+        assert sorted(await at.new.ask("KEYS", "*")) == [b"beyond", b"fine"]
+
+
+async def test_the_comparison_names_each_difference_and_replace_mends_it(tmp_path):
+    async with both(tmp_path) as at:
+        await at.old.pipeline(("SET", "text", 1), ("SET", "ttl", 1, "EX", 600), ("SADD", "kind", 1))
+        await at.new.pipeline(("MSET", "text", 2, "ttl", 1, "kind", '["1"]', "further", 1))
+        kept = await at.imports()
+        assert (kept.exit_code, "3 keys differ" in kept.stdout) == (1, True), kept.output
+        replaced = await at.imports("--replace")
+        assert (replaced.exit_code, "further" in replaced.stdout) == (0, True)
+
+
+async def test_a_user_who_may_only_read_is_enough_and_no_password_is_shown(tmp_path, monkeypatch):
+    async with both(tmp_path) as at:
+        await at.old.pipeline(
+            ("HSET", "hash", "f", 1),
+            ("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read", "+@connection"),
+            ("CONFIG", "SET", "requirepass", "other"),
+        )
+        for login, path in (("", ""), ("reader:secret2@", ""), ("reader:secret@", "/x")):
+            refused = await at.imports(login=login, path=path)
+            assert (refused.exit_code > 0, "secret" in refused.output) == (True, False)
+            assert "password" in refused.output
+        monkeypatch.setenv("REDISCLI_AUTH", "secret")
+        assert (await at.imports(login="reader@")).exit_code == 0
+        assert await at.new.ask("HGET", "hash", "f") == b"1"
