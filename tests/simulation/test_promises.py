@@ -368,6 +368,24 @@ def test_a_counter_grows_by_46_bytes_for_each_start():
         assert sizes[2] - sizes[0] == 2 * 46
 
 
+@pytest.mark.parametrize(("add", "pop"), [("ZADD k 1 m", "ZPOPMIN k"), ("SADD k m", "SPOP k 1")])
+def test_two_coordinators_do_not_both_pop_a_member(add, pop):
+    @story()
+    async def _(world, first, second, third):
+        await say(world, first, add)
+        await asyncio.sleep(0.1)
+        world.network.cut(first, second, Cut.REFUSE)
+        world.network.cut(second, first, Cut.REFUSE)
+        world.freeze(third)  # both reads end at the same moment
+        await asyncio.sleep(0.01)
+        pops = asyncio.gather(*(say(world, node, pop) for node in (first, second)))
+        await asyncio.sleep(0.1)
+        world.thaw(third)
+        replies = await pops
+        assert sum(reply[:1] == ["m"] for reply in replies) <= 1
+        assert any("outcome unknown" in reply for reply in replies)
+
+
 # -- who coordinates -----------------------------------------------------------------------------
 
 

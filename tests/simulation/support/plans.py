@@ -25,7 +25,7 @@ from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.links import Weather
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME, Troubles
 from tests.simulation.support.operators import Changes
-from tests.simulation.support.redis_clients import ALONE, SLIDING, STYLES, Commands
+from tests.simulation.support.redis_clients import ALONE, SLIDING, SORTED, STYLES, Commands
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE, Reshapes
 from tests.simulation.support.seekers import draw_keys
 from tests.simulation.support.sides import BOTH_SIDES
@@ -115,6 +115,7 @@ def draw(seed: int) -> Plan:
         sought_keys = draw_keys(seed, plan.mix.keys[-1].partition("/")[0])
         plan = replace(plan, options=options, sought_keys=sought_keys)
         plan = _with_commands(random.Random(f"{seed}/commands"), plan)
+        plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()
@@ -157,6 +158,13 @@ def _with_commands(rng: random.Random, plan: Plan) -> Plan:
     options = replace(plan.options, cluster=cluster, clocks_ms=CLOCKS_MS, shared=0)
     troubles = replace(plan.troubles, kinds=kinds)
     return replace(plan, options=options, troubles=troubles, commands=commands)
+
+
+def _with_sorted_sets(rng: random.Random, plan: Plan) -> Plan:
+    if not plan.commands.styles:
+        return plan
+    styles = [*plan.commands.styles, *(style for style in SORTED if rng.random() < 0.3)]
+    return replace(plan, commands=replace(plan.commands, styles=styles))
 
 
 def _draw_members(seed: int) -> Plan:

@@ -37,6 +37,15 @@ STYLES = {
 }
 """The changes that are drawn for a key. They are methods of `_Key`."""
 
+SORTED = {
+    "ranking": "zadd zadd zincrby zincrby zrem zremrange expire persist del",
+    "queue": "zadd zadd zpopmin zpopmin",
+    "raffle": "sadd sadd spop spop",
+}
+"""More of them, for sorted sets and pops. A world draws these apart from the others."""
+
+_STEPS = STYLES | SORTED
+
 ALONE = ("sliding", "rename", "multi", "scan")
 """Styles that are methods of `RedisClients`."""
 
@@ -47,7 +56,8 @@ CLIENTS = 3
 CHANGES_MAX = 24
 WAIT_S = 8.0
 
-_READS = {"hash": "HGETALL", "field": "HVALS", "set": "SMEMBERS"}
+_READS = {"hash": "HGETALL", "field": "HVALS", "set": "SMEMBERS", "raffle": "SMEMBERS"}
+_RANKS = {"ranking": "ZRANGE {} 0 -1 WITHSCORES", "queue": "ZRANGE {} 0 -1"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,11 +131,12 @@ class _Key:
     def __init__(self, name, style, commands, rng):
         self.name, self.style, self.reference = name, style, Reference(commands.error_s)
         self.read = f"{_READS.get(style, 'GET')} {name}"
+        self.read = _RANKS[style].format(name) if style in _RANKS else self.read
         self._ttls_s, self._rng = commands.ttls_s, rng
 
     def draw(self):
         n, ttl_s = len(self.reference.changes), self._rng.choice(self._ttls_s)
-        step = getattr(self, "_" + self._rng.choice(STYLES[self.style].split()))
+        step = getattr(self, "_" + self._rng.choice(_STEPS[self.style].split()))
         lines, effects = step(n, ttl_s, round(1000 * ttl_s))
         lines = [line.format(key=self.name) for line in lines.split("; ")]
         change = Change("; ".join(lines), **effects)
@@ -145,10 +156,10 @@ class _Key:
                 return frozenset()
             case "counter":
                 return frozenset(_digits(reply))
-            case "hash":
+            case "hash" | "ranking":
                 fields = dict(zip(reply[::2], reply[1::2], strict=True))
                 return frozenset(_digits(fields.pop("sum", 0)) | fields.keys())
-            case "set" | "field":
+            case "set" | "field" | "queue" | "raffle":
                 return frozenset(reply)
         return frozenset(reply.split(",")[:-1])
 
@@ -204,6 +215,27 @@ class _Key:
         old = self._rng.randrange(n + 1)
         return f"SREM {{key}} {old}", {"removes": frozenset({f"{old}"})}
 
+    def _zadd(self, n, *_):
+        return f"ZADD {{key}} {-1 - n} {n}", {"adds": frozenset({f"{n}"})}
+
+    def _zincrby(self, n, *_):
+        return f"ZINCRBY {{key}} {4**n} sum", {"adds": frozenset({f"{n}"})}
+
+    def _zrem(self, n, *_):
+        old = self._rng.randrange(n + 1)
+        return f"ZREM {{key}} {old}", {"removes": frozenset({f"{old}"})}
+
+    def _zremrange(self, n, *_):
+        old = self._rng.randrange(n + 1)
+        removes = frozenset({f"{old}", f"{old + 1}"})
+        return f"ZREMRANGEBYSCORE {{key}} {-2 - old} {-1 - old}", {"removes": removes}
+
+    def _zpopmin(self, *_):
+        return "ZPOPMIN {key}", {"removes": EVERYTHING}  # until its reply tells what
+
+    def _spop(self, *_):
+        return "SPOP {key} 1", {"removes": EVERYTHING}
+
     def _expire(self, _n, ttl_s, ttl_ms):
         return f"PEXPIRE {{key}} {ttl_ms}" + self._rng.choice(["", "", " NX"]), {"ttl_s": ttl_s}
 
@@ -241,7 +273,7 @@ class RedisClients:
     async def run(self, until_s):
         """Let them work."""
         styles = self._commands.styles
-        drawn = [style for style in styles if style in STYLES]
+        drawn = [style for style in styles if style in _STEPS]
         async with asyncio.TaskGroup() as group:
 
             async def burst():
@@ -313,6 +345,10 @@ class RedisClients:
                 Read(change.text, began_s, ended_s, key.items(reply), change)
             )
             key.reference.taken += key.items(reply) if change.text.startswith("GETDEL") else ()
+        if change.text.startswith(("ZPOPMIN", "SPOP")) and not isinstance(reply, Error):
+            change.removes = frozenset(reply[:1])
+            key.reference.taken += change.removes
+            self.counts["members popped"] += len(change.removes)
         if len(replies) > len(lines) and not isinstance(replies[-1], Error):
             shown = key.items(replies[-1])
             key.reference.reads.append(Read(key.read, began_s, ended_s, shown, after=change))
