@@ -265,11 +265,14 @@ class Update(Struct, frozen=True, array_like=True):
         context: the dots that the client has seen; `Remove` spares all others. None: it spares
             nothing.
         is_atomic: if one operation is refused, none has an effect.
+        confirms: a winner makes sure that it is the only one. Otherwise several may be told that
+            they have won, and their claims stay pending, so any concurrent assignment prevails.
     """
 
     operations: tuple[Operation, ...]
     context: dict[Actor, int] | None = None
     is_atomic: bool = False
+    confirms: bool = True
 
 
 class Refusal(enum.Enum):

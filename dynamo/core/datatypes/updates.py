@@ -163,7 +163,7 @@ def state_after_update(
         due_ms = old_at_ms + LATE_MS
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
     after = state.write(actor, encode_value(value), replaced, floor)
-    return Updated(after, results, has_won, confirm, due_ms)
+    return Updated(after, results, has_won and update.confirms, confirm, due_ms)
 
 
 def expires_by(state: Siblings, at_ms: float) -> bool:

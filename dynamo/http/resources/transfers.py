@@ -78,7 +78,7 @@ class TransferRequests:
 
         def work(at: int, _left_s: float) -> Work[list[Result]]:
             """A key that is begun gets all of the time, so that its outcome is known."""
-            update = Update(writes[at].operations(now_ms), is_atomic=True)
+            update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 
         allowed, refusal = api.logins.check_rate(request.derived[credentials_in], len(keys))

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 
 from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.datatypes import hyperloglog
+from dynamo.core.datatypes import hyperloglog, updates
 from dynamo.core.datatypes.content import Kind, parse_number
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import (
@@ -32,6 +32,7 @@ from dynamo.core.expiry import expired_dots
 from dynamo.core.siblings import EMPTY
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
+from tests.unit.core.datatypes import model
 
 NOW_MS = 1000
 STRING, HASH, SET, MAP = Kind.STRING, Kind.HASH, Kind.SET, Kind.MAP
@@ -111,6 +112,18 @@ def test_operations_of_one_update_answer_as_they_do_one_by_one(operations, resul
     together, apart = Copy(), Copy()
     assert (together.run(*operations), together.value) == (results, value)
     assert ([apart.run(operation)[0] for operation in operations], apart.value) == (results, value)
+
+
+def test_a_claim_that_is_never_confirmed_is_shown_and_yields_to_any_concurrent_assignment():
+    def after(actor, update, now_ms):
+        moment = updates.Moment(now_ms, now_ms, 0, 3)
+        return updates.state_after_update(EMPTY, actor * 8, 0, update, moment, 2**20)
+
+    filled = after(b"a", Update((SetText(b"imported", "missing", 9000),), confirms=False), 2000)
+    assigned = after(b"b", Update((SetText(b"assigned"),)), 1000)
+    assert not filled.has_won
+    assert model.read(filled.state, 3000).value == b"imported"
+    assert model.read(filled.state.merge(assigned.state), 10_000).value == b"assigned"
 
 
 def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
