@@ -405,12 +405,13 @@ class Assembly(ABC):
             self.stores.objects,
             self.rng.randbytes,
             self._loop.time,
-            self.cluster_ms,
+            self.time.sure_ms,
             known=self.stores.known,
             siblings_max=self.config.siblings_max,
             siblings_bytes_max=self.config.siblings_bytes_max,
             on_detached=self.stores.watch.removed_key,
             is_hinted=self.stores.hints.has_hint,
+            settled_ms=self.time.settled_ms,
         )
 
     def _make_maintenance(self) -> Maintenance:
@@ -487,12 +488,12 @@ class Assembly(ABC):
         view, config = self.view, self.config
         gathering = Gathering(view.me, self._send, replica_timeout_s=config.replica_timeout_s)
         dumping = Dumping(
-            view, gathering, lambda: self.reports.inquiry.ask("hints", Hints), self.cluster_ms
+            view, gathering, lambda: self.reports.inquiry.ask("hints", Hints), self.time.passed_ms
         )
         return dumping, Restoring(
             view,
             gathering,
-            self.cluster_ms,
+            self.time.passed_ms,
             stragglers_s_max=self.cluster.stragglers_s_max,
             state_bytes_max=config.siblings_bytes_max,
         )

@@ -10,6 +10,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Update
+from dynamo.core.dumps.contents import Cursor, PageWanted, Selection
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import NotReady
@@ -312,6 +313,26 @@ def test_two_machines_whose_clocks_disagree_refuse_only_what_has_a_ttl():
         await put()
         with pytest.raises(NotReady, match="60 s ahead"):
             await put(ttl_s=10)
+
+
+def test_a_dump_leaves_out_no_key_by_a_clock_that_is_in_doubt():
+    @story(replace(THREE, nodes=2))
+    async def _(world, *_):
+        await say(world, "n1", "SET k v EX 1800")
+        world.set_clock("n1", HOUR_MS)
+        await asyncio.sleep(2)
+        begun = await world.ask("n1", lambda api: api.dumps.begin(Selection()))
+        types = [entry.bucket_type for entry in begun.header.buckets]
+        wanted = PageWanted(
+            origin=begun.header.origin,
+            selection=Selection(),
+            bucket_types=types,
+            behind=begun.behind,
+            cursor=Cursor(),
+            best_effort=False,
+        )
+        page = await world.ask("n1", lambda api: api.dumps.page(wanted))
+        assert (len(page.keys), page.cursor.partition) == (1, 8)
 
 
 # -- metadata grows with losses, never with requests ---------------------------------------------

@@ -271,17 +271,25 @@ class Draft:
             self._delete()
 
     def _confirm(self, won: Confirm) -> None:
-        for life in filter(None, (*self.expired, self.content)):
-            for node in (life.root, *life.root.below()):
+        """Only now does a claim replace what has expired, which a late extension could revive."""
+        lives = [*filter(None, (*self.expired, self.content))]
+        for at, life in enumerate(lives):
+            for name, node in (None, life.root), *life.root.children.items():
                 claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
                 if (claim := claims.pop((won.actor, won.counter), None)) is None:
                     continue
                 others = (entry for entry in node.entries if not is_pending(entry))
                 node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
+                for earlier in lives[:at]:
+                    if name is None:
+                        earlier.root = Node()
+                    else:
+                        earlier.root.children.pop(name, None)
                 naming = life.named_by
-                if node is life.root and naming and (naming.actor, naming.counter) in claims:
+                if name is None and naming and (naming.actor, naming.counter) in claims:
                     life.expires_at_ms = won.expires_at_ms
                     life.named_by = Naming(*self._dot, life.created_at_ms)
+        self.expired = [life for life in self.expired if life.root.exists]
 
     # -- entries ---------------------------------------------------------------------------------
 

@@ -4,27 +4,30 @@ Replicas merge `Siblings` as for any key, and the join is a function of the merg
 commutative, associative and idempotent because that merge is. `trees.py` joins the entries.
 
 Time only hides. An update that finds its key expired begins a new *life*, and keeps the old one
-beside it (`updates.py`), since another replica may have extended that. Three rules follow:
+beside it (`updates.py`), since another replica may have extended that. Four rules follow:
 
 1. Lives that overlap in time are one life. So an extension that arrives late joins the old life
    and the new one, as if the key had never expired.
 2. The expiry of a life is a register with a dot. An update that names an expiry replaces the one
    that it has seen. An update that names none has no say.
-3. Of concurrent expiries the longest counts, but first those of lives of which something is left.
-   So an assignment or claim that loses does not pass its expiry on to the one that is shown.
+3. Of concurrent expiries the longest counts, but first those of strings whose text is shown. So
+   an assignment or claim that loses does not pass its expiry on to the one that is shown.
+4. An update that was made after an expiry which it has not seen begins a new life, as it would
+   have if it had seen it. That life has all of its entries that the expired one lacks.
 
 Versions of level 2 have no register. Among themselves they keep their rule: an entry expires with
 the last version that has it.
 """
 
+import enum
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from dynamo.core import expiry
 from dynamo.core.codec import decode_value
-from dynamo.core.datatypes.content import Content, Kind, Node
-from dynamo.core.datatypes.trees import Joined, Trees, is_pending, overlaid
+from dynamo.core.datatypes.content import Content, Kind, Node, Text
+from dynamo.core.datatypes.trees import Joined, Trees, is_pending, overlaid, without
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -124,20 +127,13 @@ def _continued(old: Content, new: Content) -> Content:
     return Content(old.kind, root, old.created_at_ms, naming.expires_at_ms, naming.named_by)
 
 
-class _Rank(NamedTuple):
-    """Of concurrent expiries, the highest counts.
+class _Say(enum.IntEnum):
+    """How much the expiry of a life counts."""
 
-    Attributes:
-        has_not_lost: it is not that of a claim which has lost.
-        has_say: an update has named it, and none has replaced it.
-        is_shown: something is left of its life.
-    """
-
-    has_not_lost: bool
-    has_say: bool
-    is_shown: bool
-    end_ms: float
-    dot: tuple[bytes, int] = (b"", 0)
+    LOST = 0  # it is that of a claim which has lost
+    NONE = 1  # no update has named it, or a later one has replaced it
+    INHERITED = 2  # from level 2, or from before a concurrent delete
+    NAMED = 3
 
 
 class _Lives:
@@ -148,23 +144,34 @@ class _Lives:
         owned.sort(key=lambda one: _began_ms(one[0]))
         self._lives = [life for life, _ in owned]
         self._levels = [versions[at].level for _, at in owned]
+        # Of a life that had expired when its version was written, only the beginning is known.
+        self._updated_ms = [
+            at_ms if (at_ms := versions[at].written_at_ms) < life.end_ms else _began_ms(life)
+            for life, at in owned
+        ]
         seen = [version.seen for version in versions]
         self._trees = Trees(seen, [at for _, at in owned], [life.root for life in self._lives])
 
     def one_after_the_other(self) -> list[Content]:
         """Each stretch of overlapping lives as one, if anything is left of it."""
         ended: list[Content | None] = []
-        first = 0
-        for at in range(1, len(self._lives)):
-            began_ms = _began_ms(self._lives[at])
-            if began_ms == _began_ms(self._lives[at - 1]):
-                continue
-            life, until_ms = self._as_one(range(first, at))
-            if until_ms <= began_ms:
+        stretch: list[int] = []
+        lapsed, sure_ms, before_ms = None, -math.inf, -math.inf
+        for at, began_ms in enumerate([*map(_began_ms, self._lives), math.inf]):
+            # Lives that begin together are one, and the stretch surely lasts until `sure_ms`.
+            while stretch and began_ms != before_ms and began_ms >= sure_ms:
+                life, sure_ms = self._as_one(stretch, lapsed)
+                if began_ms < sure_ms:
+                    break
+                late = [one for one in stretch if life and self._updated_ms[one] >= life.end_ms]
+                if late:
+                    life, _ = self._as_one([one for one in stretch if one not in late], lapsed)
                 ended.append(life)
-                first = at
-        last, _ = self._as_one(range(first, len(self._lives)))
-        return [*filter(None, (*ended, last))]
+                stretch, lapsed, sure_ms = late, life if late else None, -math.inf
+            if at < len(self._lives):
+                stretch.append(at)
+                sure_ms, before_ms = min(sure_ms, self._lives[at].end_ms), began_ms
+        return [*filter(None, ended)]
 
     def as_at_level_2(self, now_ms: int) -> Content | None:
         """All as one life, without the entries that only expired versions have."""
@@ -179,34 +186,51 @@ class _Lives:
         created_at_ms = max(lives[at].created_at_ms for at in chosen)
         return Content(last.kind, root, created_at_ms, last.expires_at_ms)
 
-    def _as_one(self, stretch: range) -> tuple[Content | None, float]:
-        """The join of some lives, and the instant before which a further one overlaps it."""
+    def _as_one(self, stretch: list[int], lapsed: Content | None) -> tuple[Content | None, float]:
+        """The join of some lives, and the instant before which a further one overlaps it.
+
+        If they go on after `lapsed`, what that has is left out.
+        """
         if (found := self._of_newest_kind(stretch)) is None:
             return None, -math.inf
-        chosen, (root, holders) = found
-        lives = self._lives
-
-        left = {(entry.actor, entry.counter) for entry in root.entries}
-
-        def rank(at: int) -> _Rank:
-            life, is_shown = lives[at], at in holders
-            if life.named_by is None:
-                return _Rank(True, is_shown and self._levels[at] < 3, is_shown, life.end_ms)
-            dot = life.named_by.actor, life.named_by.counter
-            claims = {(one.actor, one.counter) for one in life.root.entries if is_pending(one)}
-            having = [at for at, other in enumerate(lives) if other.named_by == life.named_by]
-            has_say = self._trees.survives(life.named_by, having)
-            return _Rank(dot in left or dot not in claims, has_say, is_shown, life.end_ms, dot)
-
-        best, winner = max((rank(at), at) for at in chosen)
-        life, created_at_ms = lives[winner], min(lives[at].created_at_ms for at in chosen)
-        named_by = life.named_by if best.has_say else None
+        (chosen, joined), lives = found, self._lives
+        say, *_, winner = max((*self._rank(at, joined), at) for at in chosen)
+        life, root = lives[winner], joined.root
+        created_at_ms = min(lives[at].created_at_ms for at in chosen)
+        if lapsed is not None:
+            root, created_at_ms = without(root, lapsed.root), lapsed.expires_at_ms or 0
+        if not root.exists:
+            return None, -math.inf
+        named_by = life.named_by if say is _Say.NAMED else None
         # The expiry that has replaced one of these may be in a life that began later.
-        named_ms = [naming.at_ms + 1 for at in holders if (naming := lives[at].named_by)]
+        named_ms = [naming.at_ms + 1 for at in joined.holders if (naming := lives[at].named_by)]
         until_ms = max([life.end_ms, *named_ms])
         return Content(life.kind, root, created_at_ms, life.expires_at_ms, named_by), until_ms
 
-    def _of_newest_kind(self, stretch: range) -> tuple[list[int], Joined] | None:
+    def _rank(self, at: int, joined: Joined) -> tuple[_Say, bool, float, tuple[bytes, int]]:
+        """Of concurrent expiries, that of the life with the highest rank counts."""
+        life, naming = self._lives[at], self._lives[at].named_by
+        left = {(one.actor, one.counter) for one in joined.root.entries if isinstance(one, Text)}
+        texts = {
+            (one.actor, one.counter): one for one in life.root.entries if isinstance(one, Text)
+        }
+        is_shown = at in joined.holders and (not texts or not left.isdisjoint(texts))
+        if naming is None:
+            say = _Say.NONE if life.expires_at_ms is None else _Say.INHERITED
+            if self._levels[at] < 3:
+                say = _Say.NAMED if is_shown else _Say.NONE
+            return say, is_shown, life.end_ms, (b"", 0)
+        dot = naming.actor, naming.counter
+        having = [at for at, other in enumerate(self._lives) if other.named_by == naming]
+        if dot in texts and dot not in left and is_pending(texts[dot]):
+            say = _Say.LOST
+        elif self._trees.survives(naming, having):
+            say, is_shown = _Say.NAMED, is_shown or life.kind is not Kind.STRING
+        else:
+            say = _Say.NONE
+        return say, is_shown, life.end_ms, dot
+
+    def _of_newest_kind(self, stretch: Sequence[int]) -> tuple[list[int], Joined] | None:
         """The lives of the latest kind of which anything is left, and their join."""
         lives = [self._lives[at] for at in stretch]
         if len({life.kind for life in lives}) > 1:

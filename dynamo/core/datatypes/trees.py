@@ -85,9 +85,10 @@ class Trees:
                 copies.setdefault(name, {})[tree] = entry
         survivors = []
         for _, held in sorted(copies.items()):
-            entry = _latest(list(held.values()))
-            if (trees := [tree for tree in chosen if tree in held]) and self.survives(entry, held):
-                survivors.append((entry, trees))
+            if trees := [tree for tree in chosen if tree in held]:
+                entry = _latest([held[tree] for tree in trees])
+                if self.survives(entry, held):
+                    survivors.append((entry, trees))
         return survivors
 
 
@@ -105,6 +106,16 @@ def overlaid(lower: Node, upper: Node) -> Node:
         for name, child in upper.children.items()
     }
     return Node((*upper.entries, *further), lower.children | children)
+
+
+def without(node: Node, other: Node) -> Node:
+    """A tree without the entries that another one has, unless they have changed since."""
+    children = {
+        name: without(child, other.children[name]) if name in other.children else child
+        for name, child in node.children.items()
+    }
+    entries = tuple(entry for entry in node.entries if entry not in other.entries)
+    return Node(entries, {name: child for name, child in children.items() if child.exists})
 
 
 def has_removed(seen: Context, entry: Entry | Naming) -> bool:

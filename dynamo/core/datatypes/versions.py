@@ -60,16 +60,18 @@ class Version(NamedTuple):
             that it lacks.
         lives: oldest first; none in a tombstone, and one at level 2.
         level: whose rules its writer followed.
+        written_at_ms: when; `to_value` takes it as an argument.
     """
 
     seen: Context
     lives: Sequence[Content] = ()
     level: int = 2
+    written_at_ms: int = 0
 
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, lives, level = version
+    seen, lives, level, _ = version
     if not lives:
         body, state = b"", pack(dict(seen))
     elif level < 3:
@@ -95,7 +97,7 @@ def to_version(value: Value) -> Version:
         (seen, _), lives = _unpack_state(value.datatype_state), _unpack_lives(value.body)
     last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
     last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
-    return Version(seen, lives, level)
+    return Version(seen, lives, level, value.modified_at_ms)
 
 
 def level_of(value: Value) -> int:

@@ -14,6 +14,7 @@ STALLED_S: Final = 1.5
 SLOW_MS: Final = 250
 CLOCK_ERROR_S_MAX: Final = 1.0
 CERTIFICATE_DAYS_MIN: Final = 30
+_CERTIFICATE_DAYS_URGENT: Final = 7
 
 _RENEW: Final = (
     "Renew it with `dynamo cert create`, or replace `http_cert`. The node's log says which."
@@ -241,11 +242,12 @@ def certificates(seen: Evidence) -> Iterator[Finding]:
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
         left = many(min(due.values()), "whole day is", "whole days are")
         said = f"{subject(due, 'needs', 'need')} a new certificate: {left} left."
-        yield Finding(Tone.WARN, "A certificate expires", said, wait, _RENEW, presses=True)
+        can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for some days."
+        yield Finding(Tone.WARN, "A certificate expires", said, can_wait, _RENEW)
     if refusing := seen.where(lambda vitals: vitals.certificate_is_refused):
         said = f"{listed(refusing)} cannot use the new certificate files, only the old ones."
         to_do = f"Read in the log of {listed(refusing)} what is wrong with the files."
-        yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do, presses=True)
+        yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do)
 
 
 def failed_requests(seen: Evidence) -> Iterator[Finding]:

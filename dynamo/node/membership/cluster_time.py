@@ -31,6 +31,9 @@ PEERS_AT_ONCE: Final = 8
 KEPT_S: Final = 3600.0
 """How long the offset of a silent peer counts. Monotonic clocks drift by about 0.2 s meanwhile."""
 
+REPAIR_S: Final = 60.0
+"""How long hints and repair are given to arrive after a node has returned."""
+
 JUMP_MS: Final = 1000
 TIE_MS_MAX: Final = 2000
 
@@ -64,7 +67,8 @@ class ClusterTime(Part):
         self._is_alone = True
         self._doubt = ""
         self._wake = asyncio.Event()
-        view.on_return.append(self._on_news)
+        self._returned_s = -math.inf
+        view.on_return.append(self._on_return)
         view.on_placement.append(self._on_news)
 
     def handlers(self) -> Handlers:
@@ -98,6 +102,12 @@ class ClusterTime(Part):
         if self._is_alone:
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreed.passed_ms, 0))
+
+    def settled_ms(self) -> int:
+        """`passed_ms` if all members have been in reach for so long that repair is done; else 0."""
+        view = self._view
+        is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
+        return self.passed_ms() if is_calm and view.reachable.issuperset(view.peers()) else 0
 
     @property
     def doubt(self) -> str:
@@ -133,6 +143,10 @@ class ClusterTime(Part):
             self._ask_again.difference_update(due)
             await asyncio.gather(*map(self._ask, due))
         self._count_votes()
+
+    def _on_return(self) -> None:
+        self._returned_s = self._stopwatch_s()
+        self._on_news()
 
     def _on_news(self) -> None:
         self._count_votes()

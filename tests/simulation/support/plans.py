@@ -150,11 +150,16 @@ def _with_commands(rng: random.Random, plan: Plan) -> Plan:
         + [style for style in ALONE if rng.random() < 0.4],
         ttls_s=rng.choice([(0.3, 1), (1, 3), (0.5, 3, 10)]),
         pause_s=rng.uniform(0.1, 0.5),
-        paused=rng.choice([0.0, 0.05, 0.2]),
+        paused=rng.choice([0.0, 0.1, 0.3]),
         has_wrong_clock="one clock" in kinds,
+        has_suspends="suspend" in kinds,
     )
     cluster = plan.options.cluster
     cluster = replace(cluster, bucket_types={**cluster.bucket_types, **SLIDING})
+    if commands.paused:  # or a paused update would be dropped before it goes on
+        cluster = replace(
+            cluster, stragglers_s_max=rng.choice([cluster.stragglers_s_max, 5.0, 5.0])
+        )
     options = replace(plan.options, cluster=cluster, clocks_ms=CLOCKS_MS, shared=0)
     troubles = replace(plan.troubles, kinds=kinds)
     return replace(plan, options=options, troubles=troubles, commands=commands)

@@ -28,6 +28,7 @@ from tests.simulation.support.reference import EVERYTHING, Change, Read, Referen
 
 STYLES = {
     "counter": "incr incr incr set setex setex getset getex expire expire persist del",
+    "window": "incr setex",
     "text": "set setex setxx mset append append getex expire persist del",
     "hash": "hset hset hincrby hincrby hdel expire expire persist del",
     "set": "sadd sadd sadd srem expire expire persist del",
@@ -75,6 +76,7 @@ class Commands:
     pause_s: float = 0.3
     paused: float = 0.1
     has_wrong_clock: bool = False
+    has_suspends: bool = False
 
     @property
     def error_s(self):
@@ -132,6 +134,7 @@ class _Key:
         self.name, self.style, self.reference = name, style, Reference(commands.error_s)
         self.read = f"{_READS.get(style, 'GET')} {name}"
         self.read = _RANKS[style].format(name) if style in _RANKS else self.read
+        self.changes_max = rng.choice([2, 3, 6, CHANGES_MAX])
         self._ttls_s, self._rng = commands.ttls_s, rng
 
     def draw(self):
@@ -154,7 +157,7 @@ class _Key:
         match self.style:
             case _ if not reply:
                 return frozenset()
-            case "counter":
+            case "counter" | "window":
                 return frozenset(_digits(reply))
             case "hash" | "ranking":
                 fields = dict(zip(reply[::2], reply[1::2], strict=True))
@@ -164,7 +167,7 @@ class _Key:
         return frozenset(reply.split(",")[:-1])
 
     def _text(self, n):
-        return 4**n if self.style == "counter" else f"{n},"
+        return 4**n if self.style in ("counter", "window") else f"{n},"
 
     def _assigns(self, n, ttl_s=math.inf):
         return {"adds": frozenset({f"{n}"}), "removes": EVERYTHING, "ttl_s": ttl_s}
@@ -281,7 +284,7 @@ class RedisClients:
                 for _ in range(self._rng.choice([1, 1, 2, 3, 4])):
                     group.create_task(self._ask(key))
                 if self._rng.random() < self._commands.paused:
-                    group.create_task(self._pause(Key(*DATABASES[0], key.name.encode())))
+                    group.create_task(self._pause(key))
 
             steps = [burst] * CLIENTS * bool(drawn)
             steps += [getattr(self, f"_{style}_once") for style in styles if style in ALONE]
@@ -295,23 +298,29 @@ class RedisClients:
 
     def _key(self, style):
         key = self._current.get(style)
-        if key is None or len(key.reference.changes) >= CHANGES_MAX or self._rng.random() < 0.1:
+        if key is None or len(key.reference.changes) >= key.changes_max:
             key = _Key(f"{style}{len(self._keys)}", style, self._commands, self._rng)
             self._current[style] = key
             self._keys.append(key)
         return key
 
     async def _pause(self, key):
+        """Pause a primary of a key. The others change the key before it goes on."""
         world, rng = self._world, self._rng
         await asyncio.sleep(rng.choice([0.0, 10 ** rng.uniform(-4, -1.3)]))
-        if owners := self._primaries(key):
+        if owners := self._primaries(Key(*DATABASES[0], key.name.encode())):
             machine = world.machines[rng.choice([owners[0], owners[0], *owners])]
             if (process := machine.process) is not None and not machine.frozen:
                 self.counts["pauses in commands"] += 1
                 world.freeze(machine.name)
                 await asyncio.sleep(rng.uniform(0.3, 3.0))
+                others = [name for name in world.names if name != machine.name] or [None]
+                asking = asyncio.create_task(self._ask(key, rng.choice(others)))
+                await asyncio.wait([asking], timeout=0.3)
                 if machine.process is process:
                     world.thaw(machine.name)
+                await asyncio.sleep(0.1)
+                await asyncio.gather(self._read(key), asking)
 
     def _primaries(self, key):
         serving = [node for node in self._world.running() if node.serving]
@@ -324,20 +333,20 @@ class RedisClients:
         if world.machines[node].serving:
             try:
                 replies = await asyncio.wait_for(redis(world, node, *lines), WAIT_S)
-            except (ProcessDied, TimeoutError):
-                replies = [Error("ERR outcome unknown")] * len(lines)
+            except (ProcessDied, TimeoutError) as error:
+                replies = [Error(f"ERR outcome unknown: {type(error).__name__}")] * len(lines)
         world.trace.note(f"{'; '.join(lines)} at {node}: {replies}")
         return replies
 
-    async def _ask(self, key):
+    async def _ask(self, key, node=None):
         """A read, a change, or both as a pipeline."""
         choice, began_s = self._rng.random(), self._world.true_s()
-        if choice < 0.35 or len(key.reference.changes) >= CHANGES_MAX:
-            await self._read(key)
+        if choice < 0.3 or len(key.reference.changes) >= CHANGES_MAX:
+            await self._read(key, node)
             return
         lines, change = key.draw()
         change.began_s = began_s
-        replies = await self._send(*lines, *[key.read] * (choice > 0.8))
+        replies = await self._send(*lines, *[key.read] * (choice > 0.8), node=node)
         ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
@@ -359,10 +368,14 @@ class RedisClients:
         if isinstance(reply, Error):
             is_unknown = reply.startswith("ERR outcome unknown")
             change.outcome = Outcome.UNKNOWN if is_unknown else Outcome.FAILED
+            # A node that is paused may not even have read it, and no deadline counts a suspend.
+            if not reply.endswith("TimeoutError") and not self._commands.has_suspends:
+                change.stamped_by_s = ended_s + WAIT_S
         elif is_conditional and not reply:
             change.outcome = Outcome.FAILED  # it has found nothing to do
         else:
             change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, ended_s
+            change.stamped_by_s = ended_s
             self.counts["leases won"] += change.is_claim
         self.counts[f"commands {change.outcome.value}"] += 1
 

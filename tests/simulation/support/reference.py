@@ -30,6 +30,7 @@ class Change:
     Attributes:
         ended_s: infinite unless it was acknowledged.
         removes: items, or `EVERYTHING`.
+        stamped_by_s: no node has applied it later, though it may show only later.
         ttl_s: the TTL that it names, infinite for "never"; None if it names none.
         is_claim: it adds only where nothing is.
         copies: it reads the text and assigns it anew, with more.
@@ -43,6 +44,7 @@ class Change:
     copies: bool = False
     began_s: float = 0.0
     ended_s: float = math.inf
+    stamped_by_s: float = math.inf
     outcome: Outcome = Outcome.UNKNOWN
 
     @property
@@ -127,7 +129,7 @@ class Reference:
         return naming.began_s + naming.ttl_s - self._error_s
 
     def _latest_s(self, naming):
-        return naming.ended_s + naming.ttl_s + self._error_s
+        return naming.stamped_by_s + naming.ttl_s + self._error_s
 
     def _namings(self, change, possible):
         """The changes whose TTL may count for an item. A claim that lost has no say."""
@@ -189,7 +191,15 @@ class Reference:
                 continue
             rivals = [one for one in namings if one.began_s <= until_s]
             rivals += [one for one in possible if one.removes and one.began_s <= change.ended_s]
-            if all(one is naming or one.ended_s < naming.began_s for one in rivals):
+            earliest_s = self._earliest_s(naming)
+            rivals += [
+                one
+                for one in possible
+                if one.adds and one.stamped_by_s >= earliest_s and one.overlaps(naming)
+            ]
+            if naming.is_acknowledged and all(
+                one is naming or one.ended_s < naming.began_s for one in rivals
+            ):
                 return "immortal", naming
         return None
 

@@ -121,6 +121,8 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     small_queue = options.settings.queued_bytes_max <= QUEUED_BYTES_MAX
     bad_disks = small_queue or {*DISKS, *LOSSES, FULL_IN_MOVE} & set(plan.troubles.kinds)
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
+    if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
+        excused |= {"a list could not be made"}
     return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
 
 

@@ -29,7 +29,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.operations import Remove, Update, has_one_winner, names_an_instant
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor
-from dynamo.core.quorum import ReadQuorum, WriteQuorum, reads_all_writes
+from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.requests.environment import Environment
@@ -59,11 +59,12 @@ def begin_read(env: Environment, job: AnyJob) -> None:
 
 
 def may_settle(env: Environment, job: AnyJob) -> bool:
-    """With a loose quorum, only a read of all primaries settles an expired life.
+    """Unless the quorums are strict majorities, only a read of all primaries settles a life.
 
     Returns whether `settle` has to follow the read.
     """
-    if reads_all_writes(job.read, job.write) or env.view.level < 3:
+    are_majorities = 2 * min(job.read.r, job.write.needed) > job.write.n and not job.write.sloppy
+    if are_majorities or env.view.level < 3:
         return False
     primaries = env.view.preference_list(job.encoded, job.write.n).primaries
     if env.view.reachable.issuperset(primaries) and updates.expires_by(job.state, job.settled_ms):
@@ -131,15 +132,20 @@ async def confirm(
     """Check that no other actor has written the key meanwhile, and mark the claim as won."""
     won, sends_until_s = job.updated, env.loop.time() + env.stragglers_s_max
     assert won is not None, "it has won"
-    try:
-        found = await (second := read_again(job, job.read, job.deadline_s))
-        others = {one: counter for one, counter in found.seen().items() if one != job.minted_by}
+
+    def check_alone(state: Siblings) -> None:
+        others = {one: counter for one, counter in state.seen().items() if one != job.minted_by}
         if not won.state.clock().has_seen(others):
             raise OutcomeUnknown("another node has written the key at the same time")
+
+    try:
+        check_alone(await (second := read_again(job, job.read, job.deadline_s)))
         if won.confirm is not None:
             second.change, second.write = Update((won.confirm,)), job.write
             second.sends_until_s = sends_until_s
             await write(second)
+            if second.minted_by is None and second.updated is not None:  # the claim is gone
+                check_alone(second.updated.state)
     except DynamoError as error:
         raise OutcomeUnknown(f"the update was stored, but not confirmed: {error}") from error
 

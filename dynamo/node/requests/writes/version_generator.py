@@ -35,6 +35,9 @@ SIBLINGS_MANY = 25
 """Writes of larger objects, or with more siblings, are logged as in Riak, because each read returns
 and each replica sends all of it."""
 
+EXPIRED_KEPT_MAX = 8
+"""With fewer siblings, a write leaves expired ones that a node out of reach may have touched."""
+
 PAUSE_S_MIN = 1.0
 PAUSE_S_MAX = 300.0
 """How long the own copy is not written after a failure. Doubles with each further failure."""
@@ -67,6 +70,7 @@ class VersionGenerator:
         siblings_bytes_max: int,
         on_detached: Callable[[bytes], None],
         is_hinted: Callable[[bytes], bool] = lambda _key: False,
+        settled_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """Write nothing yet.
 
@@ -80,6 +84,7 @@ class VersionGenerator:
             siblings_bytes_max: limit for the total size of the siblings of a key.
             on_detached: called with the encoded key of each detached write.
             is_hinted: tells whether this node has a hint of an encoded key.
+            settled_ms: an instant up to which this node has missed no touch.
         """
         self._objects = objects
         self._on_detached = on_detached
@@ -88,6 +93,7 @@ class VersionGenerator:
         self._cluster_ms = cluster_ms
         self._known = known
         self._is_hinted = is_hinted
+        self._settled_ms = settled_ms
         self._siblings_max = siblings_max
         self._siblings_bytes_max = siblings_bytes_max
         self._paused_until_s = -math.inf
@@ -105,7 +111,11 @@ class VersionGenerator:
             now_ms = self._cluster_ms()
             return state_after_touch(state, actor, floor, value, context, put.conflicts, now_ms)
         if put.conflicts is Conflicts.SIBLINGS:  # expired ones would pile up
-            context = join_contexts(context, expired_dots(state, self._cluster_ms))
+            is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
+                state.size_bytes + len(value) > self._siblings_bytes_max
+            )
+            until_ms = self._cluster_ms if is_crowded else self._settled_ms
+            context = join_contexts(context, expired_dots(state, until_ms))
         elif self._is_hinted(put.key):
             # A hint may have more than the own copy: that was damaged, or this node stood in.
             value, context = apply_policy(self._known(put.key), value, context, put.conflicts)

@@ -338,3 +338,70 @@ def test_a_touch_of_a_replaced_value_leaves_the_new_one_its_expiry():
     touching.run(Touch(None))
     setting.run(SetText(b"new", expires_at_ms=2000))
     assert setting.merged(touching).content.expires_at_ms == 2000
+
+
+@pytest.mark.parametrize(("add_at_ms", "left"), [(1999, None), (2000, [b"new"])])
+def test_an_add_beside_a_ttl_expires_with_the_key_unless_it_comes_after(add_at_ms, left):
+    expiring = Copy()
+    expiring.run(Add(SET, (b"old",)))
+    adding = Copy(b"b", expiring.state)
+    expiring.run(Touch(2000))
+    adding.run(Add(SET, (b"new",)), now_ms=add_at_ms)
+    content = content_of(values_of(expiring.merged(adding).state), 9000)
+    assert (content and content.value) == left
+
+
+def test_increments_after_an_expiry_that_they_have_missed_count():
+    counting = Copy()
+    counting.run(Increment(STRING, 1))
+    expiring = Copy(b"b", counting.state)
+    expiring.run(Touch(2000))
+    counting.run(Increment(STRING, 10), now_ms=3000)
+    both = counting.merged(expiring)
+    assert both.run(Increment(STRING, 100), now_ms=4000) == [111]
+
+
+@pytest.mark.parametrize(
+    ("old", "claim", "value"),
+    [
+        (SetText(b"old"), SetText(b"new", "missing"), b"new"),
+        (
+            Assign(HASH, {b"f": b"old", b"g": b""}),
+            Assign(HASH, {b"f": b"new"}, (), True),
+            {b"f": b"new", b"g": b""},
+        ),
+    ],
+)
+def test_a_late_extension_of_the_old_value_does_not_replace_a_claim_that_has_won(old, claim, value):
+    claiming = Copy()
+    claiming.run(old, Touch(2000))
+    extending = Copy(b"b", claiming.state)
+    extending.run(Touch(None))
+    assert claiming.run(claim, now_ms=2001) == [1]
+    claiming.run(claiming.updated.confirm, now_ms=2002)
+    assert content_of(values_of(claiming.merged(extending).state), 2003).value == value
+
+
+def test_the_longest_ttl_counts_although_the_only_field_is_replaced():
+    longer = Copy()
+    longer.run(Assign(HASH, {b"f": b"1"}))
+    shorter = Copy(b"b", longer.state)
+    longer.run(Touch(9000))
+    shorter.run(Assign(HASH, {b"f": b"2"}), Touch(2000))
+    assert longer.merged(shorter).content.expires_at_ms == 9000
+
+
+def test_a_set_that_loses_has_no_say_although_an_increment_of_it_is_left():
+    losing, winning = Copy(), Copy(b"b")
+    losing.run(SetText(b"100"), Increment(STRING, 1))
+    winning.run(SetText(b"5", expires_at_ms=9000), now_ms=NOW_MS + 1)
+    content = losing.merged(winning).content
+    assert (content.value, content.expires_at_ms) == (b"6", 9000)
+
+
+def test_a_ttl_from_level_2_holds_beside_a_concurrent_creation():
+    old, new = Copy(), Copy(b"b")
+    old.run(Add(SET, (b"a",)), Touch(9000), level=2)
+    old.run(Add(SET, (b"b",)))
+    new.run(Add(SET, (b"c",)))
+    assert old.merged(new).content.expires_at_ms == 9000
