@@ -284,7 +284,7 @@ class RedisClients:
                 for _ in range(self._rng.choice([1, 1, 2, 3, 4])):
                     group.create_task(self._ask(key))
                 if self._rng.random() < self._commands.paused:
-                    group.create_task(self._pause(key))
+                    group.create_task(self._pause(key.name, partial(self._ask, key)))
 
             steps = [burst] * CLIENTS * bool(drawn)
             steps += [getattr(self, f"_{style}_once") for style in styles if style in ALONE]
@@ -304,23 +304,24 @@ class RedisClients:
             self._keys.append(key)
         return key
 
-    async def _pause(self, key):
-        """Pause a primary of a key. The others change the key before it goes on."""
+    async def _pause(self, name, step):
+        """Pause a primary of a key. A further `step` is begun before it goes on, and one after."""
         world, rng = self._world, self._rng
         await asyncio.sleep(rng.choice([0.0, 10 ** rng.uniform(-4, -1.3)]))
-        if owners := self._primaries(Key(*DATABASES[0], key.name.encode())):
-            machine = world.machines[rng.choice([owners[0], owners[0], *owners])]
-            if (process := machine.process) is not None and not machine.frozen:
-                self.counts["pauses in commands"] += 1
-                world.freeze(machine.name)
-                await asyncio.sleep(rng.uniform(0.3, 3.0))
-                others = [name for name in world.names if name != machine.name] or [None]
-                asking = asyncio.create_task(self._ask(key, rng.choice(others)))
-                await asyncio.wait([asking], timeout=0.3)
-                if machine.process is process:
-                    world.thaw(machine.name)
-                await asyncio.sleep(0.1)
-                await asyncio.gather(self._read(key), asking)
+        if not (owners := self._primaries(Key(*DATABASES[0], name.encode()))):
+            return
+        machine = world.machines[rng.choice([owners[0], owners[0], *owners])]
+        if (process := machine.process) is None or machine.frozen:
+            return
+        self.counts["pauses in commands"] += 1
+        world.freeze(machine.name)
+        await asyncio.sleep(rng.uniform(0.3, 3.0))
+        meanwhile = asyncio.create_task(step())
+        await asyncio.wait([meanwhile], timeout=0.3)
+        if machine.process is process:
+            world.thaw(machine.name)
+        await asyncio.sleep(0.1)
+        await asyncio.gather(meanwhile, step())
 
     def _primaries(self, key):
         serving = [node for node in self._world.running() if node.serving]
@@ -338,15 +339,15 @@ class RedisClients:
         world.trace.note(f"{'; '.join(lines)} at {node}: {replies}")
         return replies
 
-    async def _ask(self, key, node=None):
+    async def _ask(self, key):
         """A read, a change, or both as a pipeline."""
         choice, began_s = self._rng.random(), self._world.true_s()
         if choice < 0.3 or len(key.reference.changes) >= CHANGES_MAX:
-            await self._read(key, node)
+            await self._read(key)
             return
         lines, change = key.draw()
         change.began_s = began_s
-        replies = await self._send(*lines, *[key.read] * (choice > 0.8), node=node)
+        replies = await self._send(*lines, *[key.read] * (choice > 0.8))
         ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):

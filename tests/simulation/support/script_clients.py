@@ -111,7 +111,7 @@ class ScriptClients(RedisClients):
     async def _burst(self, name, step):
         """Several clients at once. Some have a primary of their key paused in their middle."""
         if self._rng.random() < self._commands.paused:
-            self._group.create_task(self._pause(Key(*DATABASES[0], name.encode())))
+            self._group.create_task(self._pause(name, step))
         for _ in range(self._rng.choice([1, 2, 3])):
             self._group.create_task(step())
 
