@@ -4,6 +4,7 @@ import math
 from typing import Annotated, Final, TypeAlias, cast
 
 from msgspec import Meta, Raw, Struct
+from msgspec.structs import asdict
 
 from dynamo.core.bulk import KEYS_MAX
 from dynamo.core.datatypes.content import Content, Kind
@@ -25,6 +26,8 @@ PAGE_BYTES_MAX: Final = 2**17
 """Of a `RedisPage` with several keys, whose members a node may have to work on at once."""
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
+
+_REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 
 RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
 """A string or counter; a set; a hash, or with scores a sorted set."""
@@ -100,27 +103,33 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
         set: the text of a string that exists, or of `field`.
         field: of a hash; without `set` it is removed.
         add, remove: a member of a set.
+        member: of a sorted set; without `score` it is removed.
     """
 
     set: str | None = None
     field: str | None = None
     add: str | None = None
     remove: str | None = None
+    member: str | None = None
+    score: float | None = None
 
     def operation(self) -> Operation:
         """Raises `BadRequest` unless the fields make exactly one."""
-        match self.set, self.field, self.add, self.remove:
-            case str(text), None, None, None:
-                return SetText(text.encode(), "present", keeps_expiry=True)
-            case str(text), str(field), None, None:
+        match {name: given for name, given in asdict(self).items() if given is not None}:
+            case {"field": field, "set": text, **rest} if not rest:
                 return Assign(Kind.HASH, {field.encode(): text.encode()})
-            case None, str(field), None, None:
-                return Remove(Kind.HASH, (field.encode(),))
-            case None, None, str(member), None:
+            case {"member": member, "score": score, **rest} if not rest:
+                return AddScores(((member.encode(), score + 0.0),))  # -0 becomes 0
+            case {"set": text, **rest} if not rest:
+                return SetText(text.encode(), "present", keeps_expiry=True)
+            case {"add": member, **rest} if not rest:
                 return Add(Kind.SET, (member.encode(),))
-            case None, None, None, str(member):
-                return Remove(Kind.SET, (member.encode(),))
-        raise BadRequest("give one of set, field, add and remove, or both field and set")
+            case given if len(given) == 1 and "score" not in given:
+                [(name, removed)] = given.items()
+                return Remove(_REMOVED_FROM[name], (removed.encode(),))
+        raise BadRequest(
+            "give one of set, field, add, remove and member; or field and set; or member and score"
+        )
 
 
 class RedisPage(Struct, frozen=True, forbid_unknown_fields=True):

@@ -7,12 +7,19 @@ that is kept of them, their *stem*, are in no order. Whoever reads them must tak
 
 import heapq
 from collections.abc import Iterator, Sequence
+from itertools import compress
 from typing import NamedTuple
 
 from dynamo.core.queries.query import Query
 from dynamo.core.queries.rows import KEYS, name_in
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, Table
-from dynamo.storage.records import CUT_BYTES, after_prefix, next_place, partition_prefix
+from dynamo.storage.records import (
+    CUT_BYTES,
+    PARTITION_BYTES,
+    after_prefix,
+    next_place,
+    partition_prefix,
+)
 from dynamo.storage.terms import field_prefix
 
 _PLACES_AT_ONCE_MAX = 256
@@ -49,23 +56,33 @@ def candidates(
         StorageError: the disk cannot be read.
     """
     if query.field != KEYS:
-        return _within(engine, query, field_prefix(query.bucket, query.field), expected)
-    each = expected // max(len(partitions), 1)
-    prefixes = (partition_prefix(partition) + query.bucket for partition in partitions)
-    return heapq.merge(*(_within(engine, query, prefix, each) for prefix in prefixes))
+        prefix = field_prefix(query.bucket, query.field)
+        return _within(engine, query, len(prefix), *_bounds(query, prefix, CUT_BYTES), expected)
+    start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
+    ranges = [(prefix + start, prefix + stop) for prefix in map(partition_prefix, partitions)]
+    ranges = [*compress(ranges, engine.may_hold(Table.OBJECTS, ranges))]
+    row_at, each = PARTITION_BYTES + len(query.bucket), expected // max(len(ranges), 1)
+    return heapq.merge(*(_within(engine, query, row_at, *one, each) for one in ranges))
 
 
-def _within(engine: Engine, query: Query, prefix: bytes, expected: int) -> Iterator[Candidate]:
+def _bounds(query: Query, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
+    """Between which the places of a query's rows are, if so much of a place is in order."""
+    end = prefix + query.stop
+    stop = end if query.stop and len(end) <= kept_bytes else after_prefix(end[:kept_bytes])
+    return (prefix + query.start)[:kept_bytes], stop or b""
+
+
+def _within(
+    engine: Engine, query: Query, row_at: int, start: bytes, stop: bytes, expected: int
+) -> Iterator[Candidate]:
     table = Table.OBJECTS if query.field == KEYS else Table.TERMS
-    start, end = (prefix + query.start)[:CUT_BYTES], prefix + query.stop
-    stop = end if query.stop and len(end) <= CUT_BYTES else after_prefix(end[:CUT_BYTES])
     count = min(expected + 2, _PLACES_AT_ONCE_MAX)
-    while stop is None or start < stop:
+    while start < stop:
         places = engine.keys(table, start, stop, count)
         for place in places:
-            stem = place[len(prefix) : CUT_BYTES]
+            stem = place[row_at:CUT_BYTES]
             if len(place) < KEY_BYTES_MAX:
-                key = query.bucket + name_in(query.field, place[len(prefix) :])
+                key = query.bucket + name_in(query.field, place[row_at:])
                 yield Candidate(stem, place, key, b"")
             else:
                 owner = place if table is Table.OBJECTS else engine.get(table, place)

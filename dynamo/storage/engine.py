@@ -142,6 +142,16 @@ class Engine(Protocol):
         """
         ...
 
+    def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+        """For each start and stop, False only if no committed key is between them.
+
+        Much cheaper than `keys` for each, where most are empty.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        ...
+
     def count(self, table: Table) -> int:
         """How many committed pairs a table has, without looking at them.
 

@@ -190,6 +190,9 @@ class MemoryEngine:
     def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
         return [key for key, _ in self._disk.scan(table, start, stop, limit)]
 
+    def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+        return [bool(self._disk.scan(table, start, stop, 1)) for start, stop in ranges]
+
     def count(self, table: Table) -> int:
         return self._disk.count(table)
 

@@ -8,7 +8,7 @@ from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Work
 from dynamo.core import bulk
-from dynamo.core.datatypes.operations import Add, Assign, Result, Update
+from dynamo.core.datatypes.operations import Remove, Result, SetText, Update
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.transfers import (
@@ -108,7 +108,7 @@ class TransferRequests:
         [result] = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
-        if not (result.number or isinstance(operation, Add | Assign)):
+        if not result.number and isinstance(operation, Remove | SetText):
             raise NotPresent("there is no such key, field or member")
         return CHANGED
 

@@ -34,12 +34,14 @@ _LIMITS: Final = record(
 )
 
 _EDIT: Final = record(
-    "One of these, or both `field` and `set`.",
+    "One of these, or `field` with `set`, or `member` with `score`.",
     {},
     set=of("The text of a string that exists, or of `field`.", TEXT),
     field=of("A field of a hash; without `set` it is removed.", TEXT),
     add=of("A new member of a set.", TEXT),
     remove=of("A member to remove.", TEXT),
+    member=of("A member of a sorted set; without `score` it is removed.", TEXT),
+    score=of("The score of `member`.", {"type": "number"}),
 )
 
 

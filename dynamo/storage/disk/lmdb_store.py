@@ -187,6 +187,11 @@ class LmdbStore:
             value = cursor.value if values else bytes
             yield ((key, value()) for key in _keys_between(cursor, start, stop))
 
+    def holds(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
+        """For each start and stop, whether a key is between them."""
+        with self._cursor(table, buffers=False) as cursor:
+            return [cursor.set_range(start) and cursor.key() < stop for start, stop in ranges]
+
     def count(self, table: Table, changes: Mapping[bytes, bytes | None]) -> int:
         """How many pairs a table would have after some changes."""
         try:

@@ -94,11 +94,16 @@ async def test_the_console_changes_one_part_of_a_key_and_keeps_its_expiry():
             ("set", b'{"add":"b"}', 204),
             ("set", b'{"remove":"a"}', 204),
             ("set", b'{"remove":"a"}', 412),
+            ("ranks", b'{"member":"a","score":1}', 204),
+            ("ranks", b'{"member":"b","score":2.5}', 204),
+            ("ranks", b'{"member":"a"}', 204),
+            ("ranks", b'{"score":1}', 400),
             ("gone", b'{"set":"x"}', 412),
             ("text", b'{"add":"x"}', 400),
             ("set", b'{"add":"x","set":"y"}', 400),
             ("set", b'{"add":"\xff"}', 400),
         ]:
             assert await edit(key, body) == status, body
+        assert await ask("ZRANGE", "ranks", "0", "-1", "WITHSCORES") == [b"b", b"2.5"]
         assert (await ask("GET", "text"), await ask("TTL", "text") > 0) == (b"new", True)
         assert (await ask("HGETALL", "hash"), await ask("SMEMBERS", "set")) == ([b"a", b""], [b"b"])

@@ -337,6 +337,8 @@ class EngineModel(RuleBasedStateMachine):
             if key >= start and (stop is None or key < stop)
         )
         assert self.engine.scan(table, start, stop, limit) == wanted[:limit]
+        if stop and wanted:
+            assert self.engine.may_hold(table, [(start, stop), (stop, stop)]) == [True, False]
 
     @rule(table=tables)
     def count(self, table):

@@ -10,7 +10,7 @@ import { confirmDelete } from "./changes.js";
 import { operationForm } from "./operations.js";
 import { isAlive, opened, shownLines, timeLeft } from "./values.js";
 
-export const KIND_NAMES = { gset: "grow-only set", hll: "HyperLogLog" };
+export const KIND_NAMES = { gset: "grow-only set", hll: "HyperLogLog", zset: "sorted set" };
 
 /** What the key holds, such as "set"; nothing if it has no value or a plain one. */
 export function datatypeOf({ siblings }) {

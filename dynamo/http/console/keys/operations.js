@@ -30,10 +30,19 @@ const OPERATIONS = {
     "Remove a field": [["Field, as shown"], (field) => text({ remove: field })],
   },
   string: { "Replace the text": [["New value"], (set) => text({ set })] },
+  zset: {
+    "Set a score": [["Member", "Score"], (member, score) => text({ member, score: +score })],
+    "Remove a member": [["Member"], (member) => text({ member })],
+  },
   hash: {
     "Set a field": [["Field", "Text"], (field, set) => text({ field, set })],
     "Remove a field": [["Field"], (field) => text({ field })],
   },
+};
+
+const FORMATS = {
+  Number: ["-?[0-9]+", "An integer"],
+  Score: ["-?[0-9]{1,30}([.][0-9]+)?", "A number"],
 };
 
 let chosen = null;
@@ -93,11 +102,11 @@ function input(title, stored) {
   const common = { name: "given", spellcheck: "false", autocomplete: "off" };
   if (stored !== false)
     return h("label.whole", title, h("textarea", { ...common, rows: 4, value: stored }));
-  const pattern = title === "Number" && "-?[0-9]+";
+  const [pattern, hint] = FORMATS[title] ?? [];
   return h(
     "label",
     { key: title },
     title,
-    h("input", { ...common, required: title !== "Text", pattern, title: pattern && "An integer" }),
+    h("input", { ...common, required: title !== "Text", pattern, title: hint }),
   );
 }

@@ -103,6 +103,10 @@ class Memtable:
         values = self.values[table]
         return ((key, values[key]) for key in self._orders[table].keys_from(start))
 
+    def changes(self, table: Table, start: bytes, stop: bytes) -> bool:
+        """Whether it has a change of a key from `start` to before `stop`."""
+        return next(self._orders[table].keys_from(start), stop) < stop
+
     def free_some(self) -> bool:
         """Free a run of a memtable that nobody reads any more; returns whether there was one."""
         for table, values in self.values.items():

@@ -59,6 +59,18 @@ class Overlay:
         """As `Engine.keys`."""
         return [key for key, _ in self.scan(table, start, stop, limit, values=False)]
 
+    def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+        """As `Engine.may_hold`. A key that a memtable deletes counts too."""
+        memtables = self.memtables
+        found = self._store.holds(table, ranges)
+        for memtable in memtables:
+            if memtable.values[table]:
+                found = [
+                    holds or memtable.changes(table, *between)
+                    for holds, between in zip(found, ranges, strict=True)
+                ]
+        return found
+
     def scan(
         self,
         table: Table,
