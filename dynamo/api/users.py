@@ -67,9 +67,10 @@ class Users:
     async def _publish(
         self, name: str, fact: Fact, change: UserChange, password: str | None
     ) -> UserChanged:
-        if any(grant.permission is Permission.SCRIPT for grant in change.grant):
-            # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
-            self._view.require_level(3, f"a grant of {Permission.SCRIPT}")
+        for grant in change.grant:
+            if grant.permission in (Permission.SCRIPT, Permission.INDEX):
+                # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
+                self._view.require_level(3, f"a grant of {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._book.users.get(name)
         return UserChanged(

@@ -48,7 +48,8 @@ async def finding(client, keys, queries):
         w="all",
         timeout_s=120,
     )
-    await asyncio.sleep(5)
+    while await cpu_ms_each(client, 1, lambda _: asyncio.sleep(5)) > 500:
+        pass  # the nodes still write their logs to LMDB
     ways = {
         "prefix": lambda user: bucket.list_keys(prefix=f"{user}:"),
         "term": lambda user: bucket.query("user_bin", user),
