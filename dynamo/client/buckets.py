@@ -1,7 +1,6 @@
-"""The client for one bucket: requests for its keys, listings and properties."""
+"""The client for one bucket: reads and writes its keys; `whole_bucket.py` has the rest."""
 
 import inspect
-import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -9,24 +8,20 @@ from typing import Generic, TypeVar, Unpack
 
 from dynamo.client.answers import (
     Answer,
-    Json,
-    JsonObject,
     expect,
     found,
-    json_object,
     require_route,
     was_there,
 )
-from dynamo.client.bucket_requests import LISTING_S, BucketRequests
+from dynamo.client.bucket_requests import LISTING_S as LISTING_S
+from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import read_pages
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import NO_CODEC, Codec, T, decoded, encoded
+from dynamo.client.codecs import Codec, T, decoded, encoded
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import BadAnswer
 from dynamo.client.headers import TTL, VCLOCK, write_headers
-from dynamo.client.indexes import Indexes, Page, Query, Term, indexed
-from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
+from dynamo.client.indexes import Indexes, entries_beside, indexed
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -35,9 +30,10 @@ from dynamo.client.options import (
     check_options,
     only,
 )
-from dynamo.client.paths import Name, admin_path, bucket_path, key_path, name_bytes
+from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import Request
 from dynamo.client.values import Context, Found, Resolver
+from dynamo.client.whole_bucket import WholeBucket
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 
@@ -48,12 +44,8 @@ _ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
 
 _IF_ABSENT = {"if-none-match": "*"}
 
-_CHECK_S = 1.0
-_CHECKED_MAX = 1000
-"""The most buckets remembered for a warning; an application may have one for each user."""
 
-
-class BucketClient(Generic[T]):
+class BucketClient(WholeBucket, Generic[T]):
     """One bucket of a cluster, whose codec reads values as `T`. Created by `Client.bucket`.
 
     The keyword `options` of a request are in dynamo/client/options.py. Every method may raise the
@@ -63,9 +55,7 @@ class BucketClient(Generic[T]):
     def __init__(
         self, requests: BucketRequests, codec: Codec[T], resolve: Resolver[T] | None
     ) -> None:
-        self._requests = requests
-        self._shared = requests.shared
-        self._path = bucket_path(requests.bucket)
+        super().__init__(requests)
         self._codec = codec
         self._resolve = resolve
 
@@ -230,11 +220,12 @@ class BucketClient(Generic[T]):
         asked_at_s = time.monotonic()  # before the read, so that a slow answer extends no life
         seen = await self.get(key, **only(options, ReadOptions))
         before = seen.value
-        kept = self._entries_beside(seen, before)
+        kept = entries_beside(seen.siblings, before, self._codec)
         changed = change(before)
         if changed is None:
             return None
-        await self._check_resolver(options.get("timeout_s"))
+        if self._resolve is not None:
+            await self._check_resolver(options.get("timeout_s"))
         content_type = before.content_type if isinstance(before, Value) else None
         value = encoded(changed, self._codec, content_type)
         if kept and not isinstance(changed, Value):
@@ -254,14 +245,6 @@ class BucketClient(Generic[T]):
         if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
             self._warn_of_dropped_expiry()
         return after
-
-    def _entries_beside(self, seen: Found[T], value: T | None) -> list[tuple[str, str]]:
-        """The index entries of what was read, without the fields that the codec fills itself."""
-        entries = [entry for sibling in seen.siblings for entry in sibling.indexes]
-        if entries and value is not None and self._codec is not NO_CODEC:
-            own = {field for field, _ in encoded(value, self._codec).indexes}
-            entries = [entry for entry in entries if entry[0] not in own]
-        return [*dict.fromkeys(entries)]
 
     async def get_or_load(
         self,
@@ -309,84 +292,6 @@ class BucketClient(Generic[T]):
         """The HyperLogLog of this key. The bucket's type must have the datatype `hll`."""
         return HllKey(self._requests, key)
 
-    async def list_keys(
-        self,
-        *,
-        prefix: Name | None = None,
-        timeout_s: float = LISTING_S,
-        sloppy_quorum: bool | None = None,
-    ) -> AsyncIterator[str]:
-        """The keys that begin with `prefix`; without one all, which reads the whole bucket."""
-        start = None if prefix is None else name_bytes(prefix)
-        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
-        async for key in self._shared.names(self._path, "keys", timeout_s, *options):
-            if not start or name_bytes(key).startswith(start):  # nodes before 0.3.0 send all
-                yield key
-
-    def query(
-        self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
-    ) -> AsyncIterator[str]:
-        """The keys with the term `first` in an index, or with one from `first` to `last`.
-
-        They come in the order of terms and keys, once for each term that matches. The field `$key`
-        has the keys themselves as its terms. `timeout_s` holds for each page.
-        """
-        return Query(self._shared, self._path, field, first, last).keys(timeout_s)
-
-    async def query_page(
-        self,
-        field: str,
-        first: Term,
-        last: Term | None = None,
-        *,
-        size: int = 100,
-        continuation: str | None = None,
-        timeout_s: float | None = None,
-    ) -> Page:
-        """One page of `query`, with the terms: the first, or that after a `continuation`."""
-        query = Query(self._shared, self._path, field, first, last)
-        return await query.page(size, continuation, timeout_s)
-
-    async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
-        """The bucket's properties, by name."""
-        request = Request(method="GET", path=f"{self._path}/props")
-        properties = json_object(await self._shared.exchange(request, timeout_s)).get("props")
-        if not isinstance(properties, dict):
-            raise BadAnswer("bucket properties without 'props'", definite=True)
-        return properties
-
-    async def set_properties(
-        self, changes: Mapping[str, Json], *, allow_unknown: bool = False
-    ) -> None:
-        """Change these properties and keep the others.
-
-        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
-        """
-        if not allow_unknown:
-            warn_of_misspelt(changes)
-        body = json.dumps({"props": dict(changes)}).encode()
-        headers = {"content-type": "application/json"}
-        path = f"{self._path}/props"
-        request = Request(method="PUT", path=path, headers=headers, body=body, is_idempotent=True)
-        expect(await self._shared.exchange(request), 204, read=False)
-
-    async def reset_properties(self) -> None:
-        """Reset the bucket to the properties of its type."""
-        request = Request(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
-        expect(await self._shared.exchange(request), 204, read=False)
-
-    async def locate(self, key: Name) -> JsonObject:
-        """The partition of `key` and the nodes that hold it."""
-        return await self._report("locate", key)
-
-    async def local(self, key: Name) -> JsonObject:
-        """The copy of `key` on the node that answers."""
-        return await self._report("local", key)
-
-    async def _report(self, report: str, key: Name) -> JsonObject:
-        path = admin_path(report, self._requests.key(key))
-        return json_object(await self._shared.exchange(Request(method="GET", path=path)))
-
     async def _write(
         self,
         key: Name,
@@ -407,28 +312,9 @@ class BucketClient(Generic[T]):
             body=value.body,
             expires_at_s=expires_at_s,
         )
-        if context is not None:
+        if context is not None and self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
         return await self._requests.ask(place, request, options, PutOptions)
-
-    async def _check_resolver(self, timeout_s: float | None) -> None:
-        """Warn, once for a client and bucket, if the resolver will never see siblings."""
-        bucket, checked = self._requests.bucket, self._shared.checked
-        if self._resolve is None or bucket in checked or len(checked) >= _CHECKED_MAX:
-            return
-        checked.add(bucket)
-        try:
-            properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
-        except DynamoError:
-            checked.discard(bucket)  # the write is tried anyway
-        else:
-            warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
-
-    def _warn_of_dropped_expiry(self) -> None:
-        bucket, warned = self._requests.bucket, self._shared.warned
-        if bucket not in warned and len(warned) < _CHECKED_MAX:
-            warned.add(bucket)
-            warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

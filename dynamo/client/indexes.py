@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from dynamo.client.answers import json_object
 from dynamo.client.bucket_requests import Shared
+from dynamo.client.codecs import NO_CODEC, Codec, T, encoded
 from dynamo.client.errors import BadAnswer
 from dynamo.client.paths import name_bytes, query_path
 from dynamo.client.requests import Request
@@ -59,6 +60,17 @@ def indexed(value: Value, indexes: Indexes | None) -> Value:
                 )
             entries.append((field, text))
     return replace(value, indexes=tuple(dict.fromkeys(entries)))
+
+
+def entries_beside(
+    siblings: Iterable[Value], value: T | None, codec: Codec[T]
+) -> list[tuple[str, str]]:
+    """The index entries of what was read as `value`, without the fields that the codec fills."""
+    entries = [entry for sibling in siblings for entry in sibling.indexes]
+    if entries and value is not None and codec is not NO_CODEC:
+        own = {field for field, _ in encoded(value, codec).indexes}
+        entries = [entry for entry in entries if entry[0] not in own]
+    return [*dict.fromkeys(entries)]
 
 
 def _field(field: object) -> str:

@@ -1,0 +1,128 @@
+"""The requests of a bucket that read and write no value: listings, queries, properties, reports."""
+
+import json
+from collections.abc import AsyncIterator, Mapping
+
+from dynamo.client.answers import (
+    Json,
+    JsonObject,
+    expect,
+    json_object,
+)
+from dynamo.client.bucket_requests import LISTING_S, BucketRequests
+from dynamo.client.errors import BadAnswer
+from dynamo.client.indexes import Page, Query, Term
+from dynamo.client.mistakes import warn_of_dropped_expiry, warn_of_idle_resolver, warn_of_misspelt
+from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
+from dynamo.client.requests import Request
+from dynamo.errors import DynamoError
+
+_CHECK_S = 1.0
+_CHECKED_MAX = 1000
+"""The most buckets remembered for a warning; an application may have one for each user."""
+
+
+class WholeBucket:
+    """The part of `BucketClient` that needs no codec, and the warnings given once for a bucket."""
+
+    def __init__(self, requests: BucketRequests) -> None:
+        self._requests = requests
+        self._shared = requests.shared
+        self._path = bucket_path(requests.bucket)
+
+    async def list_keys(
+        self,
+        *,
+        prefix: Name | None = None,
+        timeout_s: float = LISTING_S,
+        sloppy_quorum: bool | None = None,
+    ) -> AsyncIterator[str]:
+        """The keys that begin with `prefix`; without one all, which reads the whole bucket."""
+        start = None if prefix is None else name_bytes(prefix)
+        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
+        async for key in self._shared.names(self._path, "keys", timeout_s, *options):
+            if not start or name_bytes(key).startswith(start):  # nodes before 0.3.0 send all
+                yield key
+
+    def query(
+        self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
+    ) -> AsyncIterator[str]:
+        """The keys with the term `first` in an index, or with one from `first` to `last`.
+
+        They come in the order of terms and keys, once for each term that matches. The field `$key`
+        has the keys themselves as its terms. `timeout_s` holds for each page.
+        """
+        return Query(self._shared, self._path, field, first, last).keys(timeout_s)
+
+    async def query_page(
+        self,
+        field: str,
+        first: Term,
+        last: Term | None = None,
+        *,
+        size: int = 100,
+        continuation: str | None = None,
+        timeout_s: float | None = None,
+    ) -> Page:
+        """One page of `query`, with the terms: the first, or that after a `continuation`."""
+        query = Query(self._shared, self._path, field, first, last)
+        return await query.page(size, continuation, timeout_s)
+
+    async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
+        """The bucket's properties, by name."""
+        request = Request(method="GET", path=f"{self._path}/props")
+        properties = json_object(await self._shared.exchange(request, timeout_s)).get("props")
+        if not isinstance(properties, dict):
+            raise BadAnswer("bucket properties without 'props'", definite=True)
+        return properties
+
+    async def set_properties(
+        self, changes: Mapping[str, Json], *, allow_unknown: bool = False
+    ) -> None:
+        """Change these properties and keep the others.
+
+        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
+        """
+        if not allow_unknown:
+            warn_of_misspelt(changes)
+        body = json.dumps({"props": dict(changes)}).encode()
+        headers = {"content-type": "application/json"}
+        path = f"{self._path}/props"
+        request = Request(method="PUT", path=path, headers=headers, body=body, is_idempotent=True)
+        expect(await self._shared.exchange(request), 204, read=False)
+
+    async def reset_properties(self) -> None:
+        """Reset the bucket to the properties of its type."""
+        request = Request(method="DELETE", path=f"{self._path}/props", is_idempotent=True)
+        expect(await self._shared.exchange(request), 204, read=False)
+
+    async def locate(self, key: Name) -> JsonObject:
+        """The partition of `key` and the nodes that hold it."""
+        return await self._report("locate", key)
+
+    async def local(self, key: Name) -> JsonObject:
+        """The copy of `key` on the node that answers."""
+        return await self._report("local", key)
+
+    async def _report(self, report: str, key: Name) -> JsonObject:
+        path = admin_path(report, self._requests.key(key))
+        return json_object(await self._shared.exchange(Request(method="GET", path=path)))
+
+    async def _check_resolver(self, timeout_s: float | None) -> None:
+        """Warn, once for a client and bucket, if a resolver will never see siblings."""
+        bucket, checked = self._requests.bucket, self._shared.checked
+        if bucket in checked or len(checked) >= _CHECKED_MAX:
+            return
+        checked.add(bucket)
+        try:
+            properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
+        except DynamoError:
+            checked.discard(bucket)  # the write is tried anyway
+        else:
+            warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
+
+    def _warn_of_dropped_expiry(self) -> None:
+        bucket, warned = self._requests.bucket, self._shared.warned
+        if bucket not in warned and len(warned) < _CHECKED_MAX:
+            warned.add(bucket)
+            warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))
