@@ -10,7 +10,7 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import checked
-from dynamo.core.cluster.levels import UpgradeStatus, obstacles_in_words
+from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, obstacles_in_words
 from dynamo.terminal.options import asks_nodes, credentials
 from dynamo.version import VERSION
 
@@ -27,8 +27,14 @@ def upgrade(urls: list[str], yes: bool) -> None:
     command is interrupted, run it again.
     """
     status = _ask(urls, Client.check_upgrade)
+    if status.level_max < LEVEL_MAX:
+        click.echo(
+            f"warning: the node that was asked runs an earlier version, which has no level"
+            f" {LEVEL_MAX}: restart every node with {VERSION} first",
+            err=True,
+        )
     if status.level >= status.level_max:
-        click.echo(f"the cluster is at level {status.level} already, the highest of this version")
+        click.echo(f"the cluster is at level {status.level} already, the highest of its version")
         return
     if status.obstacles:
         raise click.ClickException(

@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.version import VERSION
 from tests.unit.commands.test_cluster import answers
 
 PATH = "/admin/cluster/upgrade"
@@ -40,3 +41,8 @@ async def test_it_names_the_node_that_is_in_the_way(node):
 async def test_it_can_be_run_again(node):
     done, has_switched = await upgrade(node, level=2)
     assert (has_switched, done.exit_code) == (False, 0)
+
+
+async def test_a_node_of_the_former_release_does_not_pass_for_upgraded(node):
+    done, _ = await upgrade(node, level=2)
+    assert f"restart every node with {VERSION}" in done.stderr
