@@ -11,6 +11,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec import Struct
 
+from dynamo.core.codec import VALUE_ENTRIES_MAX
 from dynamo.core.values import Link, Value
 from dynamo.errors import BadRequest
 
@@ -205,9 +206,16 @@ def check_metadata(value: Value) -> None:
 
 def _entries_text(value: Value) -> str:
     """All texts of `meta`, `indexes` and `links`, which are checked."""
-    entries = (*value.meta, *value.indexes)
+    if len(value.indexes) > VALUE_ENTRIES_MAX:
+        raise BadRequest(f"indexes has at most {VALUE_ENTRIES_MAX} entries")
+    fields: dict[str, list[str]] = {}  # the terms of each are one header
+    for name, term in value.indexes:
+        fields.setdefault(name, []).append(term)
+    entries = (*value.meta, *[(name, "".join(terms)) for name, terms in fields.items()])
     if len(entries) + len(value.links) > METADATA_ENTRIES_MAX:
-        raise BadRequest(f"meta, indexes and links have at most {METADATA_ENTRIES_MAX} entries")
+        raise BadRequest(
+            f"meta, links and the fields of indexes are at most {METADATA_ENTRIES_MAX} entries"
+        )
     for name, _ in entries:
         if not _TOKEN.fullmatch(name):
             raise BadRequest(f"{name!r:.80} cannot name metadata: use letters, digits, - and _")

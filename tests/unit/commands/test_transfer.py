@@ -156,6 +156,16 @@ async def test_the_ttl_and_jitter_of_a_bucket_change_no_exported_expiry(at, tmp_
     assert 99_900 < (await bucket.get("timed")).ttl_s <= 100_000.001
 
 
+async def test_a_value_with_the_most_index_entries_is_exported_and_imported(tmp_path):
+    async with running() as node, serving(node) as server:
+        at, path = SimpleNamespace(url=f"http://127.0.0.1:{server.port}"), str(tmp_path / "out")
+        async with Client([at.url]) as client:
+            await client.bucket("a").put("k", b"", indexes={"follower_int": range(4096)})
+            await run(at, "export", "a", path)
+            assert (await run(at, "import", "b", path)).stderr == ""
+            assert len((await client.bucket("b").get("k")).value.indexes) == 4096
+
+
 async def test_keys_that_get_the_ttl_of_their_bucket_are_counted(at, file):
     await at.client.bucket("b").set_properties({"ttl_s": 60})
     done = await run(at, "import", "b", file("key,value,expires_at\na,1,\nb,1,never\n"))
