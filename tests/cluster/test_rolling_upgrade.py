@@ -1,40 +1,53 @@
-"""A cluster of the last release is upgraded node by node, and clients do not notice."""
+"""A cluster of an earlier release is upgraded node by node, and clients do not notice."""
 
 import asyncio
 import json
-import os
 import re
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.errors import DynamoError
+from dynamo.version import VERSION
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 
-RELEASE = "19f4cde"
 NEW = (sys.executable, "-m", "dynamo")
 BAD_LOG = re.compile(r"protocol broken|a fact was refused|does not decode|Traceback")
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory):
-    """The command of the last release: `DYNAMO_RELEASE_COMMAND`, or built from the history."""
-    if given := os.environ.get("DYNAMO_RELEASE_COMMAND"):
-        return (given,)
+class Release(NamedTuple):
+    commit: str
+    version: str
+
+
+@pytest.fixture(
+    params=[Release("19f4cde", "0.1.0"), Release("12f5cc1", "0.2.0")], ids=lambda one: one.version
+)
+def release(request):
+    return request.param
+
+
+@pytest.fixture
+def old(release, tmp_path_factory):
+    """The command of the release, built from the history. `-I` keeps it from this checkout."""
     home = tmp_path_factory.mktemp("release")
     root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
-    subprocess.run(["git", "archive", "--prefix=s/", "-o", archive, RELEASE], cwd=root, check=True)
+    pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
+    subprocess.run(pack, cwd=root, check=True)
     subprocess.run([sys.executable, "-m", "venv", home], check=True)
-    subprocess.run([home / "bin/pip", "install", "-q", archive], check=True)
-    return (str(home / "bin/dynamo"),)
+    python = (home / "bin/python", "-I", "-m")
+    subprocess.run([*python, "pip", "install", "-q", archive], check=True)
+    return (*python, "dynamo")
 
 
 class Node:
@@ -97,7 +110,7 @@ async def upgrade(node):
         return await command.ends(), await command.errors()
 
 
-async def test_nodes_go_forward_and_back_and_the_level_is_raised_under_load(old, nodes):
+async def test_nodes_go_forward_and_back_and_the_level_is_raised_under_load(release, old, nodes):
     n1, n2, n3 = nodes
     urls, clients = [node.url for node in nodes], Witnesses("rolling", keys=200)
 
@@ -112,23 +125,30 @@ async def test_nodes_go_forward_and_back_and_the_level_is_raised_under_load(old,
         status, errors = await upgrade(n2)
         return status == 1 and reason in errors
 
+    async def finds_both():
+        with suppress(DynamoError):  # while the old values are being indexed
+            return (await sessions.query_page("user_bin", "ann")).keys == ["new", "old"]
+
     await asyncio.gather(*(node.start(old) for node in nodes))
     await whole(nodes)
-    await clients.write_all(urls)
+    await clients.write_all(urls, in_bulk=False)  # 0.1.0 has no bulk requests
     async with clients.asking(urls, direct=False), Client([n2.url]) as client:
-        assert await is_refused_for("0.1.0")
+        sessions = client.bucket("sessions")
+        await sessions.put("old", b"x", indexes={"user_bin": "ann"})
+        assert f"restart every node with {VERSION}" in (await upgrade(n2))[1]
         for node in nodes:
             await restart(node, NEW)
         await restart(n1, old)
-        assert await is_refused_for("n1 runs version 0.1.0")
+        assert await is_refused_for(f"n1 runs version {release.version}")
         await restart(n1, NEW)
         await n3.stop()
         assert await is_refused_for("n3 is down")
         await restart(n3, NEW)
-        with pytest.raises(Refused, match="needs level 2"):
-            await client.bucket("sessions").put("k", b"x", ttl_s=60)
+        with pytest.raises(Refused, match="needs level 3"):
+            await sessions.query_page("user_bin", "ann")
         assert await upgrade(n2) == (0, "")
-        await client.bucket("sessions").put("k", b"x", ttl_s=60)
+        await sessions.put("new", b"x", ttl_s=600, indexes={"user_bin": "ann"})
+        await eventually(finds_both, within_s=60, what="the index has old and new values")
         await n1.stop()
         await n1.start(old)
         assert await n1.ends() == 1

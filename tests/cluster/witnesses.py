@@ -44,12 +44,16 @@ class Witnesses:
         self._sent = [0] * keys
         self._is_stopping = False
 
-    async def write_all(self, urls, **options):
+    async def write_all(self, urls, *, in_bulk=True, **options):
         async with Client(urls, **options) as client:
             bucket = client.bucket(self._bucket)
             await bucket.set_properties({"allow_mult": True})
             first = {str(key): b"1" for key in range(len(self._sent))}
-            await bucket.put_many(first, w=2, sloppy_quorum=False)
+            if in_bulk:
+                await bucket.put_many(first, w=2, sloppy_quorum=False)
+            else:
+                for key, body in first.items():
+                    await bucket.put(key, body, w=2, sloppy_quorum=False)
         self._sent, self._acknowledged = [1] * len(first), [1] * len(first)
 
     async def read_all(self, urls, **options):
