@@ -11,8 +11,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec import Struct
 
-from dynamo.core.codec import VALUE_ENTRIES_MAX
-from dynamo.core.values import Link, Value
+from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
 
 KEYS_MAX: Final = 1000

@@ -34,7 +34,7 @@ import msgspec
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import EMPTY, Clock, Context, Encoded, Entry, Heads, Siblings
-from dynamo.core.values import TOUCH_TYPE, Link, Value, make_value
+from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX, Link, Value, make_value
 from dynamo.errors import BadRequest, CodecError
 
 CONTEXT_COUNTER_MAX = 2**48
@@ -47,10 +47,6 @@ that way suffers: its contexts are refused from then on. """
 
 CONTEXT_ACTORS_MAX = 4096
 """More actors than any genuine context has: large contexts name only the actors of live values."""
-
-VALUE_ENTRIES_MAX = 4096
-"""The most metadata entries, links and index entries of a value, each. Bounds the memory that a
-malformed head can claim: msgpack allocates the declared length of every nested array."""
 
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""

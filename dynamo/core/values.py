@@ -6,6 +6,10 @@ from typing import Any
 Link = tuple[bytes, bytes, bytes]
 """Bucket, key and tag of a link to another object (Riak's `Link` header)."""
 
+VALUE_ENTRIES_MAX = 4096
+"""The most metadata entries, links and index entries of a value, each. Bounds the memory that a
+malformed head can claim: msgpack allocates the declared length of every nested array."""
+
 TOUCH_TYPE = "touch"
 """The content type of a tombstone that is a touch (`touches.py`). Other tombstones have none."""
 

@@ -16,7 +16,6 @@ from dynamo.core.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
     UNDECIDED,
-    VALUE_ENTRIES_MAX,
     clock_of,
     decode_clock,
     decode_context,
@@ -30,7 +29,7 @@ from dynamo.core.codec import (
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import EMPTY, Clock, Heads, Siblings
-from dynamo.core.values import Value
+from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.errors import BadRequest, CodecError
 from dynamo.rpc.messages.replicas import MISSING
 

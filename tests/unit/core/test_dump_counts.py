@@ -18,7 +18,7 @@ from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, Header, decode,
 from dynamo.core.dumps.states import checked_states
 from dynamo.core.packed_items import items_in
 from dynamo.core.siblings import Siblings
-from dynamo.core.values import Value
+from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.errors import BadRequest, CodecError
 from tests.unit.core.test_dumps import KEY, A, header_of
 
@@ -72,8 +72,8 @@ def test_nested_arrays_in_a_head_are_counted_before_they_are_decoded():
 
 
 def test_the_most_metadata_that_can_be_stored_can_be_restored():
-    pairs = (("a_bin", "b"),) * codec.VALUE_ENTRIES_MAX
-    links = ((b"a", b"b", b"c"),) * codec.VALUE_ENTRIES_MAX
+    pairs = (("a_bin", "b"),) * VALUE_ENTRIES_MAX
+    links = ((b"a", b"b", b"c"),) * VALUE_ENTRIES_MAX
     value = Value(body=b"\xc1" * 2**22, content_type="a/b", meta=pairs, indexes=pairs, links=links)
     assert checked_states([KEY], [state_of(value)], 2)
 
