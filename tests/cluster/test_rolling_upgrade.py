@@ -19,7 +19,7 @@ from dynamo.version import VERSION
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
 
-pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
 NEW = (sys.executable, "-m", "dynamo")
 BAD_LOG = re.compile(r"protocol broken|a fact was refused|does not decode|Traceback")
