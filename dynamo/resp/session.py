@@ -187,8 +187,13 @@ class Session:
                 return
 
     def _add(self, command: Command, words: Words) -> None:
-        plan = self._plan(command, words)
-        self._count(len(plan.steps))
+        transaction, plan = self._transaction, self._plan(command, words)
+        if self._checks_logins:
+            run = [(command, words)] if transaction is None else []
+            if transaction is not None and command.name == "exec":
+                run = transaction.queued
+            # A script does work also without a key.
+            self._count(max(len(plan.steps), sum([bool(one.needs) for one, _ in run])))
         self._batch.append(plan)
 
     def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:

@@ -164,6 +164,16 @@ async def test_each_key_counts_for_the_rate_limit_and_a_command_is_refused_whole
         assert await owner.ask("DBSIZE") == 0
 
 
+@pytest.mark.parametrize("around", [False, True])
+async def test_a_script_without_a_key_counts_for_the_rate_limit(around):
+    async with door(logins="required") as at:
+        await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
+        script = ("EVAL", "return 1", 0)
+        commands = [("MULTI",), script, ("EXEC",)] if around else [script]
+        replies = await at.talk.pipeline(*commands * 20)
+        assert (code(replies[len(commands) - 1]), code(replies[-1])) == (None, "TRYAGAIN")
+
+
 async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch):
     async def overloaded(*_):
         raise Overloaded("too many passwords are being checked")
