@@ -423,8 +423,8 @@ def decode_value(data: Encoded) -> Value:
         CodecError: not an encoded value.
     """
     if not isinstance(data, bytes):
-        rest, body = split_value(data)
-        return replace(decode_value(rest), body=bytes(body))
+        rest, view = split_value(data)
+        return replace(decode_value(rest), body=bytes(view))
     try:
         head_end = _U32_BYTES + _length_at(data)[0]
     except struct.error as error:
