@@ -60,6 +60,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses keys with a TTL. Set the machines' clocks right."
 
+      - alert: DynamoRegionBehind
+        expr: dynamo_region_lag_seconds > 60 or dynamo_regions_unreachable > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Another region lacks writes of {{ $labels.instance }}. Run dynamo region status.
+
+      - alert: DynamoShareUnsettled
+        expr: dynamo_region_shares_unsettled > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: A share is not agreed or not filled yet. Run dynamo region status.
+
       - alert: DynamoUnprotected
         expr: dynamo_unprotected == 1
         for: 15m

@@ -10,6 +10,7 @@ import gc
 import os
 import pkgutil
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -53,6 +54,7 @@ _DECLARED_IN = {
     "locate": "dynamo.commands.key_commands:locate",
     "map": "dynamo.commands.datatypes:map_",
     "put": "dynamo.commands.key_commands:put",
+    "region": "dynamo.commands.regions:region",
     "remove": "dynamo.commands.remove:remove",
     "restore": "dynamo.commands.restore:restore",
     "revoke": "dynamo.commands.users:revoke",
@@ -140,6 +142,7 @@ def main() -> None:
         "dynamo up",
         "dynamo up --nodes 3 --base-port 18098 --data-dir scratch --fresh",
         "dynamo config cluster > cluster.toml; dynamo up --config cluster.toml",
+        "dynamo up --regions eu,us --delay-ms 40",
     )
 )
 @click.option(
@@ -180,6 +183,18 @@ def main() -> None:
     help="Use TLS and require logins: makes certificates and the user admin. The cluster stays"
     " secure at later starts.",
 )
+@click.option(
+    "--regions",
+    metavar="NAMES",
+    help="Start a cluster for each of these names, such as eu,us, and link them. Each has a"
+    " directory of its name, ports 25 above those of the one before, and by default 3 nodes.",
+)
+@click.option(
+    "--delay-ms",
+    type=click.IntRange(0, 400),
+    default=0,
+    help="With --regions: the time that bytes take from one to another.",
+)
 def up(
     nodes: int | None,
     base_port: int,
@@ -187,6 +202,8 @@ def up(
     fresh: bool,
     config: Path | None,
     secure: bool,
+    regions: str | None,
+    delay_ms: int,
 ) -> None:
     """Start a cluster of node processes on this machine.
 
@@ -198,16 +215,20 @@ def up(
     from dynamo.local.cluster import LocalCluster
     from dynamo.settings import load_shared
 
-    cluster = LocalCluster(
-        data_dir,
-        nodes=nodes,
-        base_port=base_port,
-        fresh=fresh,
-        shared=None if config is None else load_shared(config),
-        serves_redis=True,
-        secure=secure,
-    )
-    raise SystemExit(asyncio.run(run_up(cluster, _console(fitted=True))))
+    shared = None if config is None else load_shared(config)
+    cluster = partial(LocalCluster, fresh=fresh, shared=shared, serves_redis=True, secure=secure)
+    if regions is not None:
+        from dynamo.commands.up_regions import up_regions
+
+        raise SystemExit(
+            up_regions(
+                data_dir, regions, nodes, base_port, cluster, delay_ms, _console(fitted=True)
+            )
+        )
+    if delay_ms:
+        raise click.UsageError("--delay-ms needs --regions")
+    one = cluster(data_dir, nodes=nodes, base_port=base_port)
+    raise SystemExit(asyncio.run(run_up(one, _console(fitted=True))))
 
 
 @main.command(

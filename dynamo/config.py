@@ -97,6 +97,9 @@ _StateBytes = Annotated[
         description=f"a whole number of bytes, 1 MiB (1048576) to {STATE_BYTES_MAX}",
     ),
 ]
+_Rate = Annotated[
+    int, msgspec.Meta(ge=0, le=2**46, description="a whole number of bytes, or 0 for no limit")
+]
 _Count = Annotated[
     int, msgspec.Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1000000")
 ]
@@ -245,6 +248,12 @@ class NodeConfig:
         redis_advertise_port: the port that they name; 0 for `redis_port`.
         rpc_host: host on which it listens for other nodes.
         rpc_port: port on which it listens for other nodes.
+        link_port: port of `rpc_host` on which it listens for other regions; 0 for none. Needs
+            `certs_dir`, except on loopback.
+        link_queue_keys_max: the most written keys that wait in memory for one other region.
+            Comparisons find the others.
+        link_bytes_per_s_max: the most bytes per second that it sends to fill other regions and to
+            let them catch up; 0 for no limit. New writes are not limited.
         advertise_host: host at which other nodes and clients can reach it; "" for `rpc_host` and
             `http_host`. Required if either is a wildcard such as 0.0.0.0.
         seeds: nodes to ask about the cluster when joining, written "id@host:port". Best the same
@@ -326,6 +335,9 @@ class NodeConfig:
     redis_advertise_port: _OptionalPort = 0
     rpc_host: _Host = "127.0.0.1"
     rpc_port: _Port = 9098
+    link_port: _OptionalPort = 0
+    link_queue_keys_max: _Count = 100_000
+    link_bytes_per_s_max: _Rate = 0
     advertise_host: _AdvertiseHost = ""
     seeds: _Seeds = ()
     peer_addresses: _Addresses = field(default_factory=dict)
@@ -390,6 +402,10 @@ class NodeConfig:
             raise ConfigError(
                 f"[node] redis_port is {self.redis_port}, but must differ from the other ports"
             )
+        if self.link_port and self.link_port in (self.http_port, self.rpc_port, self.redis_port):
+            raise ConfigError(
+                f"[node] link_port is {self.link_port}, but must differ from the other ports"
+            )
         if self.replica_timeout_s > self.request_timeout_s:
             raise ConfigError(
                 f"[node] replica_timeout_s is {self.replica_timeout_s:g}, but must be"
@@ -447,6 +463,11 @@ class NodeConfig:
     def rpc_address(self) -> Address:
         """The address on which the node listens for other nodes."""
         return Address(self.rpc_host, self.rpc_port)
+
+    @property
+    def link_address(self) -> Address:
+        """The address on which the node listens for other regions, if it has a `link_port`."""
+        return Address(self.rpc_host, self.link_port)
 
     @property
     def advertised_http(self) -> Address:

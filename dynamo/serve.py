@@ -43,6 +43,7 @@ from dynamo.process.standard_streams import (
 )
 from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.regions.wire import RegionWire, region_wire
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings import Settings, load
 from dynamo.storage.disk import reserve
@@ -245,7 +246,9 @@ async def _serving(
     async with AsyncExitStack() as put_away:
         planning = ThreadPoolExecutor(1, "planning")
         put_away.callback(planning.shutdown, wait=False, cancel_futures=True)
-        node = await _node(settings, directory, wire, Planner(planning))
+        node = await _node(
+            settings, directory, wire, region_wire(config, certificates), Planner(planning)
+        )
         put_away.push_async_callback(node.stop)
         put_away.enter_context(_removal_told_apart(node))
         try:
@@ -296,7 +299,11 @@ async def _end(task: asyncio.Task[None]) -> None:
 
 
 async def _node(
-    settings: Settings, directory: DataDirectory, wire: TcpWire, planner: Planner
+    settings: Settings,
+    directory: DataDirectory,
+    wire: TcpWire,
+    to_regions: RegionWire,
+    planner: Planner,
 ) -> Node:
     reserve.release(directory.engine_path)
     engine = LmdbEngine(
@@ -314,6 +321,7 @@ async def _node(
             lineage=directory.lineage,
             level_lock=directory,
             wire=wire,
+            region_wire=to_regions,
             rng=random.Random(),
             wall_ms=_wall_clock(settings.node.clock_offset_s),
             stopwatch_s=time.perf_counter,

@@ -46,6 +46,7 @@ class Api:
         keys: runs the jobs of a request for many keys.
         queries: finds keys by their names and terms.
         cluster: changes of the members and of the level.
+        regions: links with other regions, and shares buckets with them.
         admin: reports for operators.
         readiness: whether load balancers should send clients here.
         dumps: dumps the cluster, and restores dumps.
@@ -91,6 +92,7 @@ class Api:
         self.datatypes = Datatypes(node, self.buckets, self.objects)
         self.identified = node.request_log.identified
         self.cluster = Cluster(node)
+        self.regions = node.regions.operating
         self.admin = Admin(node, self.buckets, certificates)
         self.dumps = Dumps(node)
         self._passwords = PasswordChecks(secret_bytes)

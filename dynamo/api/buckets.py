@@ -20,6 +20,7 @@ class Buckets:
         self._book = node.properties
         self._changes = node.bucket_properties
         self._listing = node.listing
+        self._regions = node.view.regions
 
     def exists(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
@@ -60,7 +61,7 @@ class Buckets:
             BadRequest: the bucket's name is too long; at once, not with the first page.
         """
         properties = self.properties(*bucket)
-        encode_bucket(bucket)
+        self._regions.check_serves(encode_bucket(bucket))
         quorum = properties.read_quorum(asked)
         return self._listing.keys(
             bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix

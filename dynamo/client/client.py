@@ -28,6 +28,7 @@ from dynamo.client.network.connections import Connections, LoopConnections
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, name_bytes, type_path
+from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import Request, checked_timeout_s
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
@@ -47,6 +48,7 @@ class Client:
 
     Attributes:
         users: manages users and grants.
+        regions: links the cluster with other regions.
     """
 
     _connections_type: ClassVar[type[Connections]] = LoopConnections
@@ -98,6 +100,7 @@ class Client:
             connections, checked_timeout_s(timeout_s), Loads(connections), len(known.urls)
         )
         self.users = Users(self._shared)
+        self.regions = RegionAdmin(self._shared)
 
     async def __aenter__(self) -> Self:
         self._shared.connections.enter()

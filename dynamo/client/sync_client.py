@@ -20,6 +20,7 @@ from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.network.blocking import BlockingConnections, finish, iterate
 from dynamo.client.paths import Name
+from dynamo.client.regions import RegionAdmin
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
@@ -118,6 +119,17 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     local = _blocking(BucketClient.local)
 
 
+class SyncRegions(_Wrapper[RegionAdmin]):
+    """The regions of a cluster; see `RegionAdmin`."""
+
+    status = _blocking(RegionAdmin.status)
+    card = _blocking(RegionAdmin.card)
+    add = _blocking(RegionAdmin.add)
+    turn = _blocking(RegionAdmin.turn)
+    share = _blocking(RegionAdmin.share)
+    wait = _blocking(RegionAdmin.wait)
+
+
 class SyncUsers(_Wrapper[Users]):
     """The users of a cluster; see `Users`."""
 
@@ -171,6 +183,7 @@ class SyncClient(_Wrapper[Client]):
         )
         super().__init__(client)
         self.users = SyncUsers(client.users)
+        self.regions = SyncRegions(client.regions)
 
     def __enter__(self) -> Self:
         finish(self._wrapped.__aenter__())

@@ -94,12 +94,9 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     Raises:
         ConfigError, StartupError: it cannot start.
     """
-    stopping = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
-        loop.add_signal_handler(number, stopping.set)
+    stopping = on_stop_signals()
     console.print(f"starting nodes in {cluster.data_dir}")
-    if not await _run_unless_stopped(stopping, cluster.start()):
+    if not await run_unless_stopped(stopping, cluster.start()):
         return 0
     try:
         _print_advice(cluster, console)
@@ -113,6 +110,15 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
         console.print(line)
     console.print(f"all {'others ' if left else ''}stopped; the data stays in {cluster.data_dir}")
     return status
+
+
+def on_stop_signals() -> asyncio.Event:
+    """An event that is set by the signals that stop `dynamo up`."""
+    stopping = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
+        loop.add_signal_handler(number, stopping.set)
+    return stopping
 
 
 async def _left_running(cluster: LocalCluster) -> list[str]:
@@ -130,7 +136,7 @@ def _as_process(pid: int) -> str:
     return f" as process {pid}" if pid else ""
 
 
-async def _run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) -> bool:
+async def run_unless_stopped(stopping: asyncio.Event, work: Awaitable[None]) -> bool:
     """Run `work`, but cancel it when `stopping` is set. Returns whether it was finished."""
     task = asyncio.ensure_future(work)
     waiting = asyncio.ensure_future(stopping.wait())
@@ -185,7 +191,7 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
                 console.print("no node is left")
                 return 1
             before = now
-            await _run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
+            await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
 
 
 async def _moved(moves: MoveLines, node: NodeProcess) -> list[str]:

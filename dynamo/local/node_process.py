@@ -103,14 +103,16 @@ class NodeProcess:
         has_tls = self.config.certs_dir and not self.config.http_cert
         return f"{'https' if has_tls else 'http'}://{local_address(self.config)}"
 
-    def client(self, timeout_s: float) -> Client:
+    def client(self, timeout_s: float, *, as_admin: bool = False) -> Client:
         """A client that may ask it anything, until its next start.
+
+        `as_admin`: it also logs in while logins are off, as changes of users and regions need.
 
         Raises:
             ConfigError: it has logins, and has not written that of `local-admin` yet.
         """
         login: CredentialOptions = NO_LOGIN
-        if self.config.logins != "off":
+        if as_admin or self.config.logins != "off":
             login = {"login_file": self._data_dir / LOCAL_ADMIN}
         return Client([local_url(self.config)], timeout_s=timeout_s, **login)
 

@@ -20,7 +20,7 @@ from dynamo.storage.disk.directory import PROCESSES, further_processes
 REMOVED_STATUS: Final = 3
 """The exit status with which a process tells its supervisor that its node is no member any more."""
 
-_PORTS: Final = ("http_port", "rpc_port", "redis_port")
+_PORTS: Final = ("http_port", "rpc_port", "redis_port", "link_port")
 
 
 class Process(NamedTuple):
@@ -54,6 +54,7 @@ def _of_process(config: NodeConfig, number: int) -> NodeConfig:
         http_port=config.http_port + number - 1,
         rpc_port=config.rpc_port + number - 1,
         redis_port=config.redis_port and config.redis_port + number - 1,
+        link_port=config.link_port and config.link_port + number - 1,
         redis_advertise_port=advertised_port and advertised_port + number - 1,
     )
 

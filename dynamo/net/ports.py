@@ -108,6 +108,11 @@ def rpc_port(config: NodeConfig) -> Port:
     return Port(config.rpc_address, "peers", "[node] rpc_host", "[node] rpc_port")
 
 
+def link_port(config: NodeConfig) -> Port:
+    """A node's port for other regions."""
+    return Port(config.link_address, "other regions", "[node] rpc_host", "[node] link_port")
+
+
 def require_free_ports(config: NodeConfig) -> None:
     """Check that a node can listen on all its ports.
 
@@ -116,5 +121,7 @@ def require_free_ports(config: NodeConfig) -> None:
     """
     http_port(config).require_free()
     rpc_port(config).require_free()
+    if config.link_port:
+        link_port(config).require_free()
     if config.redis_port:
         redis_port(config).require_free()

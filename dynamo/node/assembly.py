@@ -52,8 +52,11 @@ from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.node.peers.links import Links
-from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, PutBatches
 from dynamo.node.placement.planner import Planner
+from dynamo.node.regions.link import Link
+from dynamo.node.regions.regions import Regions
+from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
 from dynamo.node.reports.own import OwnReports
@@ -73,6 +76,7 @@ from dynamo.node.stores import Stores
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore, begin
 from dynamo.storage.engine import Engine
@@ -112,6 +116,7 @@ class Assembly(ABC):
         plans: changes the members.
         elasticity: this node's part in moves of partitions.
         maintenance: the background jobs.
+        regions: the link to other regions.
         stores: the data on the node's disk.
         links: the connections to other nodes.
         stats: the counts.
@@ -137,6 +142,7 @@ class Assembly(ABC):
         level_max: int,
         backup: Backup | None,
         planner: Planner,
+        region_wire: RegionWire,
     ) -> None:
         config = with_safe_timeout(config, cluster)
         self._loop = asyncio.get_running_loop()
@@ -230,6 +236,7 @@ class Assembly(ABC):
         self.user_publisher = UserPublisher(self.view, publisher, self._send)
         self.removal = Removal(self.view, publisher, self.links.peers, self.gate)
         self.redis_addresses = RedisAddresses(self.view, self._send, config.advertised_redis)
+        self.regions = self._make_regions(region_wire, publisher, frame_bytes_max)
 
         self._parts: list[Part] = [
             self._tasks,
@@ -255,6 +262,7 @@ class Assembly(ABC):
             self.bucket_types,
             self.redis_addresses,
             *self.maintenance.parts,
+            *self.regions.parts,
         ]
         recorder = Recorder(self.stats, self._loop.time, wall_ms)
         self.statistics = Statistics(self.view, self.links, self.stats, recorder, config.data_dir)
@@ -409,10 +417,14 @@ class Assembly(ABC):
             known=self.stores.known,
             siblings_max=self.config.siblings_max,
             siblings_bytes_max=self.config.siblings_bytes_max,
-            on_detached=self.stores.watch.removed_key,
+            on_detached=self._on_detached,
             is_hinted=self.stores.hints.has_hint,
-            settled_ms=self.time.settled_ms,
+            settled_ms=lambda key: self.view.regions.settled_ms(key, self.time.settled_ms()),
         )
+
+    def _on_detached(self, key: bytes) -> None:
+        self.stores.watch.removed_key(key)
+        self.regions.channels.note_detached(key)
 
     def _make_maintenance(self) -> Maintenance:
         return Maintenance(
@@ -509,6 +521,47 @@ class Assembly(ABC):
             type_defaults=self.cluster.type_defaults,
         )
 
+    def _make_regions(
+        self, wire: RegionWire, publisher: Publisher, frame_bytes_max: int
+    ) -> Regions:
+        def unfit() -> str:
+            # Without witnesses, this node's disk may be from the past.
+            is_fit = self.serving and self.witnesses.are_enough
+            return "" if is_fit else f"{self.view.me} is starting or stopping"
+
+        config = self.config
+        around = Surroundings(
+            view=self.view,
+            stores=self.stores,
+            link=Link(
+                self.view,
+                wire,
+                self.rng,
+                self.upgrade.program,
+                unfit,
+                frame_bytes_max=frame_bytes_max,
+            ),
+            send=self._send,
+            publisher=publisher,
+            pacer=self.maintenance.pacer,
+            clock_s=self._loop.time,
+            cluster_ms=self.cluster_ms,
+            stragglers_s_max=self.cluster.stragglers_s_max,
+            call_timeout_s=config.replica_timeout_s,
+            page_bytes_max=min(BATCH_BYTES_MAX, config.siblings_bytes_max // 2),
+            bytes_per_s_max=config.link_bytes_per_s_max,
+        )
+        return Regions(
+            around,
+            wire,
+            self._memory,
+            self.maintenance,
+            self._searching,
+            self.rng,
+            self.cluster,
+            config,
+        )
+
     def _make_reports(self, recorder: Recorder) -> Reports:
         own = OwnReports(
             self.view,
@@ -520,6 +573,7 @@ class Assembly(ABC):
             recorder,
             self._host,
             is_serving=lambda: self.serving,
+            regions=self.regions.report,
         )
         return Reports(
             self.view,

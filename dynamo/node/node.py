@@ -24,6 +24,7 @@ from dynamo.node.membership.copies import check_old_address, forget_originals
 from dynamo.node.placement.planner import Planner
 from dynamo.node.tasks import woken
 from dynamo.rpc.frames import FRAME_BYTES_MAX
+from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
@@ -59,6 +60,7 @@ class Node(Assembly):
         level_max: int = LEVEL_MAX,
         backup: Backup | None = None,
         planner: Planner | None = None,
+        region_wire: RegionWire | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
 
@@ -78,6 +80,7 @@ class Node(Assembly):
             level_max: the highest level that it knows. Simulations lower it for an older program.
             backup: the one that the disk began as, if any.
             planner: computes placements; None to do that on the event loop.
+            region_wire: the network to other regions; None for `wire`, without TLS.
 
         Raises:
             ConfigError: a bucket property in the settings is wrong.
@@ -98,6 +101,7 @@ class Node(Assembly):
             level_max=level_max,
             backup=backup,
             planner=planner or Planner(),
+            region_wire=region_wire or PlainRegionWire(wire),
         )
         self._joined = asyncio.Event()
         self._join_failure: Exception | None = None
@@ -133,6 +137,7 @@ class Node(Assembly):
         self._restore.announce()
         self.elasticity.voter.store_id()
         await self.links.listen()
+        await self.regions.start()
         self._own.announce()
         self.links.keep()
         for part in self._parts:
@@ -228,6 +233,7 @@ class Node(Assembly):
         """End all jobs and connections, then wait for pending commits."""
         await self._tasks.close()
         await self.coordinator.pages.close()
+        await self.regions.close()
         await self.links.close()
         await self.stores.hints.close()
         await self._engine.close()

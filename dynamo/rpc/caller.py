@@ -26,14 +26,7 @@ from dynamo.errors import (
 from dynamo.rpc.connection import Connection, Connections
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
-from dynamo.rpc.handshake import (
-    HANDSHAKE_S_MAX,
-    Identity,
-    Process,
-    certificate_refusal,
-    check_answer,
-    hello,
-)
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Greeter, Process
 from dynamo.rpc.instances import Claim, Instances
 from dynamo.rpc.messages.base import Closing, Failed, R, Reply, Request
 
@@ -76,7 +69,7 @@ class CallerOwner(Connections):
 
     def __init__(
         self,
-        identity: Identity,
+        identity: Greeter,
         instances: Instances,
         limits: PeersLimits,
         on_outcome: Callable[[NodeId, bool], None],
@@ -130,18 +123,18 @@ class Caller(Connection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if refusal := certificate_refusal(self._caller_owner.identity, self.node, self.proven):
+        if refusal := self._caller_owner.identity.certificate_refusal(self.node, self.proven):
             self._end_handshake(HandshakeRefused(f"at {self.address} {refusal}"))
             self.abort()
             return
         self._hello_s = self._loop.time()
-        self.write(hello(self._caller_owner.identity, self.node))
+        self.write(self._caller_owner.identity.hello(self.node))
         self.flush()
 
     def handle_hello(self, body: Body) -> None:
         now_s, identity = self._loop.time(), self._caller_owner.identity
         try:
-            self._admit(check_answer(identity, body, self.node, self.proven), now_s)
+            self._admit(identity.check_answer(body, self.node, self.proven), now_s)
         except PeerError as error:
             self._end_handshake(error)
             self.abort()

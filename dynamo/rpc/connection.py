@@ -53,6 +53,7 @@ class Connections:
         protocol_errors: connections ended for malformed bytes.
         closed: shutting down, or shut down.
         warnings: logs problems with peers.
+        proven_by: what the certificate at the other end of a transport proves.
     """
 
     def __init__(self) -> None:
@@ -61,6 +62,7 @@ class Connections:
         self.protocol_errors = 0
         self.closed = False
         self.warnings = PeerWarnings()
+        self.proven_by = proven_uri
         # A dict keeps the order, so that a simulation closes connections in the same order each
         # time.
         self._open: dict[Connection, None] = {}
@@ -142,7 +144,7 @@ class Connection(asyncio.Protocol):
         peername = transport.get_extra_info("peername")
         if isinstance(peername, tuple) and len(peername) >= 2:
             self.address = f"{peername[0]}:{peername[1]}"
-        self.proven = proven_uri(transport)
+        self.proven = self._owner.proven_by(transport)
         self._owner.opened(self)
         if self._ended or self._owner.closed:
             self.abort()

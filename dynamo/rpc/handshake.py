@@ -93,6 +93,21 @@ class Identity:
         record = self.record_of(node)
         return b"" if record is None else record.start
 
+    def certificate_refusal(self, node: str, proven: str | None) -> str:
+        return certificate_refusal(self, node, proven)
+
+    def hello(self, wanted: NodeId) -> bytes:
+        return hello(self, wanted)
+
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "Process":
+        return check_answer(self, body, wanted, proven)
+
+    def judge(self, body: Body, proven: str | None) -> "Judgement":
+        return judge(self, body, proven)
+
+    def welcome(self, node: NodeId, standing: Standing | None) -> bytes:
+        return welcome(self, self.last_start_of(node), standing)
+
 
 class Process(NamedTuple):
     """Identifies the process at the other end; see `Identity` for the address."""
@@ -123,6 +138,28 @@ class Judgement(NamedTuple):
     standing: Standing | None = None
 
 
+class Greeter(Protocol):
+    """One end of a handshake: an `Identity`, or that of `regions/handshake.py`.
+
+    The methods are the functions below.
+    """
+
+    @property
+    def node_id(self) -> NodeId: ...
+
+    def last_start_of(self, node: NodeId) -> bytes: ...
+
+    def certificate_refusal(self, node: str, proven: str | None) -> str: ...
+
+    def hello(self, wanted: NodeId) -> bytes: ...
+
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> Process: ...
+
+    def judge(self, body: Body, proven: str | None) -> Judgement: ...
+
+    def welcome(self, node: NodeId, standing: Standing | None) -> bytes: ...
+
+
 def hello(me: Identity, wanted: NodeId) -> bytes:
     """The dialler's frame."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
@@ -137,7 +174,7 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> Judgement:
     Raises:
         ProtocolError: not a hello of any version.
     """
-    version, rest = _parts(body, "hello")
+    version, rest = parts_of(body, "hello")
     if version != PROTOCOL_VERSION:
         return Judgement(
             None,
@@ -309,7 +346,7 @@ def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = 
         HandshakeRefused: the listener refused, or is not the wanted node.
         ProtocolError: not an answer of any version.
     """
-    version, rest = _parts(body, "answer to a hello")
+    version, rest = parts_of(body, "answer to a hello")
     match rest:
         case [bool(welcomed), str(text), *more]:
             pass
@@ -345,7 +382,8 @@ def check_answer(me: Identity, body: Body, wanted: NodeId, proven: str | None = 
     raise ProtocolError("a welcome has six parts")
 
 
-def _parts(body: Body, what: str) -> tuple[int, list[object]]:
+def parts_of(body: Body, what: str) -> tuple[int, list[object]]:
+    """The version in a first frame, and its other parts. Raises `ProtocolError` if it has none."""
     try:
         # Other versions may send anything after the version, so maps and extensions are allowed.
         parts = msgpack.unpackb(body, strict_map_key=False, max_array_len=64)

@@ -17,7 +17,7 @@ from functools import partial
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
 from dynamo.rpc.caller import Caller, CallerOwner, OnReply, PeersLimits
-from dynamo.rpc.handshake import Identity
+from dynamo.rpc.handshake import Greeter
 from dynamo.rpc.instances import Instances
 from dynamo.rpc.link import Link
 from dynamo.rpc.messages.base import R, Request
@@ -38,7 +38,7 @@ class Peers(CallerOwner):
     def __init__(
         self,
         wire: Wire,
-        identity: Identity,
+        identity: Greeter,
         instances: Instances,
         *,
         resolve: Callable[[NodeId], Address | None],
@@ -111,9 +111,7 @@ class Peers(CallerOwner):
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
         if node not in self._callers:
-            link = self._link(node)
-            if link is not None and link.attempt is not None:
-                await asyncio.wait([link.attempt], timeout=timeout_s)
+            await self.dialled(node, timeout_s)
         answer: asyncio.Future[R] = loop.create_future()
         self.send(node, request, deadline_s - loop.time(), partial(_settle, answer))
         try:
@@ -122,6 +120,12 @@ class Peers(CallerOwner):
             # Breaks a reference cycle (future, error, traceback, frame) that would keep the request
             # in memory until the next garbage collection.
             del answer
+
+    async def dialled(self, node: NodeId, timeout_s: float | None = None) -> None:
+        """Wait until the dial to a peer has ended, if one is in progress."""
+        link = self._link(node)
+        if link is not None and link.attempt is not None:
+            await asyncio.wait([link.attempt], timeout=timeout_s)
 
     def keep(self, nodes: Iterable[NodeId]) -> None:
         """Keep connections to exactly these peers. This node itself is ignored."""

@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, Requ
 from dynamo.rpc.connection import Connection, Connections, all_lost
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
-from dynamo.rpc.handshake import Identity, judge, refuse, welcome
+from dynamo.rpc.handshake import Greeter, refuse
 from dynamo.rpc.instances import Claim, Instances
 from dynamo.rpc.messages.base import Closing, Reply, Request
 from dynamo.rpc.transit import Transit
@@ -73,7 +73,7 @@ class Server(Connections):
     def __init__(
         self,
         wire: Wire,
-        identity: Identity,
+        identity: Greeter,
         instances: Instances,
         handle: Handle,
         *,
@@ -179,9 +179,7 @@ class _PeerConnection(Connection):
     def handle_hello(self, body: Body) -> None:
         identity = self._server.identity
         now_s = self._loop.time()
-        node, refusal, incompatible, process, taken_at, standing = judge(
-            identity, body, self.proven
-        )
+        node, refusal, incompatible, process, taken_at, standing = identity.judge(body, self.proven)
         last_start = b"" if node is None else identity.last_start_of(node)
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
@@ -191,7 +189,7 @@ class _PeerConnection(Connection):
             if rival is None:
                 self._claim = claim
                 self._transit = Transit(now_s)
-                self.write(welcome(identity, last_start, standing))
+                self.write(identity.welcome(node, standing))
                 return
             taken_at, standing = rival.process.address, None
             refusal = f"{node} runs already at {taken_at}"

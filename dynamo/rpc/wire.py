@@ -5,6 +5,7 @@ delays from a seed; framing, handshakes and calls run unchanged on both.
 """
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -61,8 +62,7 @@ class TcpWire:
     async def dial(self, address: Address, factory: ProtocolFactory) -> None:
         connect = partial(asyncio.get_running_loop().create_connection, factory)
         if self._certificates and self._dials_tls:
-            context = self._certificates.contexts.to_peers
-            connect = partial(connect, ssl=context)
+            connect = partial(connect, ssl=self._context(is_server=False))
         *first, last = await self._names.setdefault(address.host, Name(address.host)).addresses()
         for host in first:
             with suppress(OSError):
@@ -71,10 +71,15 @@ class TcpWire:
         await connect(last, address.port)
 
     async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
-        held = self._certificates
-        port = PortListener(factory, BACKLOG, (lambda: held.contexts.for_peers) if held else None)
+        tls = partial(self._context, is_server=True) if self._certificates else None
+        port = PortListener(factory, BACKLOG, tls)
         await port.open(address)
         return _PeerPort(port)
+
+    def _context(self, *, is_server: bool) -> ssl.SSLContext | None:
+        assert self._certificates is not None
+        contexts = self._certificates.contexts
+        return contexts.for_peers if is_server else contexts.to_peers
 
 
 class _PeerPort:

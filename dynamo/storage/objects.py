@@ -15,7 +15,7 @@ hold it, and to remove its dots here would delete its value there.
 
 import asyncio
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 
 from dynamo.core.actors import Minter
@@ -59,7 +59,12 @@ _Awaited = dict[int, list[OnCommit]]
 
 
 class ObjectStore(ObjectReader):
-    """The objects that this node holds as an owner of their partitions. Keys are encoded."""
+    """The objects that this node holds as an owner of their partitions. Keys are encoded.
+
+    Attributes:
+        minter: mints the dots of its writes.
+        on_written: called with the keys of each page of writes that is coordinated here.
+    """
 
     def __init__(
         self,
@@ -77,15 +82,16 @@ class ObjectStore(ObjectReader):
             companions: the tables that follow the objects.
         """
         super().__init__(engine, partition_of, self._in_doubt)
-        self._minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
+        self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
         self._companions = [*companions, self.large]
+        self.on_written: Callable[[Collection[bytes]], None] | None = None
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
-        self._dropped = DroppedBuckets(self._minter.renew)
+        self._dropped = DroppedBuckets(self.minter.renew)
 
     def _in_doubt(self, place: bytes) -> None:
         """A state is gone or an older one is back, so dots that were minted may be unknown here."""
-        self._minter.renew()
+        self.minter.renew()
         for companion in self._companions:
             companion.in_doubt(place)
 
@@ -161,9 +167,9 @@ class ObjectStore(ObjectReader):
         # Decoded even if it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
         theirs, ours = decode_siblings(incoming), decode_siblings(held)
-        counter, live = theirs.entries.get(actor := self._minter.actor, (0, ()))
+        counter, live = theirs.entries.get(actor := self.minter.actor, (0, ()))
         if live and counter > ours.seen().get(actor, 0):
-            self._minter.renew()  # only a restore brings an own dot back; the next ones may be used
+            self.minter.renew()  # only a restore brings an own dot back; the next ones may be used
         if not held:
             check_encoded_key(key)
             return held if self._is_collected(key, incoming) else incoming
@@ -195,7 +201,7 @@ class ObjectStore(ObjectReader):
             self._dropped.before_write(change.place, key)
             state = decode_siblings(held)
             # Minted only now: a loss or a drop found above has changed the actor.
-            after = encode_siblings(update(state, *self._minter.mint()))
+            after = encode_siblings(update(state, *self.minter.mint()))
             size_bytes += len(held) + len(after)
             if states and size_bytes > _PAGE_BYTES_MAX:
                 break
@@ -205,6 +211,8 @@ class ObjectStore(ObjectReader):
             if size_bytes > _PAGE_BYTES_MAX:
                 break
         self._commit(page.values(), on_done, {})
+        if self.on_written is not None:
+            self.on_written(page.keys())
         return states
 
     def _is_missed(self, key: bytes) -> bool:
@@ -224,13 +232,13 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; nothing was removed.
             StorageError: the disk cannot be read.
         """
-        if bytes(self._minter.actor) in clock_of(expected):  # much cheaper than to decode it
+        if bytes(self.minter.actor) in clock_of(expected):  # much cheaper than to decode it
             state = decode_siblings(expected)
-            if (not is_dead and is_live(state)) or not self._minter.has_minted(state.seen()):
+            if (not is_dead and is_live(state)) or not self.minter.has_minted(state.seen()):
                 # The next write of the key begins from nothing. By the same actor, its clock would
                 # say that a value which lives on elsewhere was seen and replaced; and replicas that
                 # know higher dots of the actor would take the write for one that they have seen.
-                self._minter.renew()
+                self.minter.renew()
         change = self._change_of(key, {})
         is_expected = change.before == expected
         if is_expected:

@@ -39,8 +39,16 @@ _Toggle = tuple[bytes, int, int, bytes, int, int]
 """Key, partition, position, place, the XOR of old and new digest, new digest. A plain tuple is the
 fastest, and one is made for every write."""
 
-_Trees = dict[int, HashTree]
-"""The trees of one partition by n; those without keys are left out."""
+
+class _Trees(dict[int, HashTree]):
+    """The trees of one partition by n; those without keys are left out.
+
+    Attributes:
+        shares: by prefix, further trees of the keys that other regions have too.
+    """
+
+    def __init__(self) -> None:
+        self.shares: dict[bytes, HashTree] = {}
 
 
 class _Load:
@@ -49,15 +57,15 @@ class _Load:
     Attributes:
         trees: made of what was read so far.
         last: the last place that was read.
-        changed: places that changed before they were read, with n, position and new digest.
+        changed: places that changed before they were read, with key, position and new digest.
     """
 
     __slots__ = ("changed", "last", "trees")
 
     def __init__(self, start: bytes) -> None:
-        self.trees: _Trees = {}
+        self.trees = _Trees()
         self.last = start
-        self.changed: dict[bytes, tuple[int, int, int]] = {}
+        self.changed: dict[bytes, tuple[bytes, int, int]] = {}
 
 
 class Trees:
@@ -95,6 +103,7 @@ class Trees:
         self._ns_dropped = False
         self._last_n = b"", 0  # of the bucket that was asked for last, as most keys are
         self._ns_met: set[int] = set()
+        self._shared: tuple[bytes, ...] = ()
         self._leaves = leaves_of(partitions)
         self.index = TreeIndex(engine, partition_of)
         self._loaded: dict[int, _Trees] = {}
@@ -125,14 +134,14 @@ class Trees:
         for key, partition, position, place, toggled, digest in toggles:
             trees = self._loaded.get(partition)
             if trees is not None:
-                self._toggle(trees, self.n_of(key), position, toggled)
+                self._toggle(trees, key, position, toggled)
             elif (load := self._loading.get(partition)) is None:
                 continue
             elif place > load.last:
-                load.changed[place] = self.n_of(key), position, digest
+                load.changed[place] = key, position, digest
                 continue
             else:
-                self._toggle(load.trees, self.n_of(key), position, toggled)
+                self._toggle(load.trees, key, position, toggled)
             if toggled == digest or not digest:  # the key is new, or gone
                 self._keys[partition] += (toggled == digest) - (not digest)
 
@@ -157,6 +166,17 @@ class Trees:
     def of_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
         """The tree of each partition for one n; None if it has no keys, or is not loaded."""
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
+
+    def of_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
+        """Likewise for the keys with a prefix that was given to `share`."""
+        loaded = map(self._loaded.get, partitions)
+        return [trees.shares.get(prefix) if trees else None for trees in loaded]
+
+    def share(self, prefixes: tuple[bytes, ...]) -> None:
+        """Keep further trees for the keys with each of these prefixes."""
+        if prefixes != self._shared:
+            self._shared = prefixes
+            self.unload(range(self._partitions))
 
     def keys(self) -> int | None:
         """How many keys there are, deleted ones included; None until all trees are loaded."""
@@ -243,11 +263,11 @@ class Trees:
             if key is None or digest is None:
                 self.doubt([partition])
                 return False
-            self._toggle(load.trees, self.n_of(key), entry.position, digest)
+            self._toggle(load.trees, key, entry.position, digest)
             self._keys[partition] += 1
         if not more:
-            for n, position, digest in load.changed.values():
-                self._toggle(load.trees, n, position, digest)
+            for key, position, digest in load.changed.values():
+                self._toggle(load.trees, key, position, digest)
                 self._keys[partition] += bool(digest)
             del self._loading[partition]
             self._loaded[partition] = load.trees
@@ -303,8 +323,13 @@ class Trees:
         for partition in partitions:
             self.in_doubt(partition_prefix(partition))
 
-    def _toggle(self, trees: _Trees, n: int, position: int, digest: int) -> None:
-        tree = trees.get(n)
+    def _toggle(self, trees: _Trees, key: bytes, position: int, digest: int) -> None:
+        for prefix in self._shared:
+            if key.startswith(prefix):
+                if prefix not in trees.shares:
+                    trees.shares[prefix] = HashTree(self._leaves)
+                trees.shares[prefix].toggle(position, digest)
+        tree = trees.get(n := self.n_of(key))
         if tree is None:
             tree = trees[n] = HashTree(self._leaves)
         tree.toggle(position, digest)

@@ -45,6 +45,27 @@ def keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
 
 
+def issuers_in_pem(certificate: Path, authority: Path) -> str:
+    """The authorities in a file, and the intermediate ones behind a certificate in another.
+
+    Raises:
+        OSError: a file cannot be read.
+        ValueError: it has no certificate, or a damaged one.
+    """
+    issuers = [*read_certificates(authority), *read_certificates(certificate)[1:]]
+    return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(issuers))
+
+
+def is_issued_by(der: bytes, issuers_pem: str) -> bool:
+    """Whether one of some authorities has signed a certificate."""
+    try:
+        shown = x509.load_der_x509_certificate(der)
+        issuers = x509.load_pem_x509_certificates(issuers_pem.encode())
+    except ValueError:
+        return False
+    return any(_has_issued(issuer, shown) for issuer in issuers)
+
+
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)

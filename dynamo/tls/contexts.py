@@ -109,14 +109,21 @@ def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) ->
     return context
 
 
+def mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
+    """A context for connections between nodes, which trusts no authority yet."""
+    side = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
+    context = _context(side, files, ssl.TLSVersion.TLSv1_3)
+    context.check_hostname = False  # the handshake between nodes checks the node's name
+    context.verify_mode = ssl.CERT_REQUIRED
+    if is_server:
+        context.num_tickets = 0  # each connection shows its certificate anew
+    return context
+
+
 def _of_peers(files: Files, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    server = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_3)
-    client = _context(ssl.PROTOCOL_TLS_CLIENT, files, ssl.TLSVersion.TLSv1_3)
+    server, client = (mutual_context(files, is_server=one) for one in (True, False))
     for context in (server, client):
-        context.check_hostname = False  # the handshake between nodes checks the node's name
-        context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(files.authority)
-    server.num_tickets = 0  # each connection shows its certificate anew
     if (proven := uri_in(_shown_in_handshake(client, server))) != uri:
         raise ConfigError(
             f"[node] certs_dir: {files.certificate} is of {proven or 'no node'}, but this node is"

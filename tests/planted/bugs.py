@@ -165,7 +165,7 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
         def init(holdings: Stores, view: ClusterView, *args: Any, **options: Any) -> None:
             right(holdings, view, *args, **options)
             always = Random(f"the actor of {view.me}").randbytes(ACTOR_BYTES)
-            minter = holdings.objects._minter
+            minter = holdings.objects.minter
             minter._draw = lambda: always
             minter.renew()
 

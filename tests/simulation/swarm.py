@@ -10,6 +10,8 @@ What a seed draws is in `plans`, what then happens and is judged in `trial`.
     python -m tests.simulation.swarm --seeds 2000 [--first-seed N]     the same, by number
     python -m tests.simulation.swarm --seed N                          digest of the trace of one
     python -m tests.simulation.swarm --seed N --trace                  all of it, bytes included
+
+With --regions, a seed draws several clusters that are linked (`regions/trial.py`).
 """
 
 import argparse
@@ -18,8 +20,11 @@ import sys
 import time
 from collections import Counter
 from dataclasses import dataclass, field
+from types import ModuleType
 
-from tests.simulation.support.trial import REPLAY, Result, run
+from tests.simulation.regions import trial as of_regions
+from tests.simulation.support import trial as of_cluster
+from tests.simulation.support.trial import Result
 
 
 @dataclass(slots=True, kw_only=True)
@@ -28,6 +33,7 @@ class Campaign:
 
     Attributes:
         first_seed: of them; they are consecutive.
+        trial: has `run` for one seed, and `REPLAY`.
         seeds: how many.
         cpu_s: what they took.
         virtual_s: how long their worlds lasted.
@@ -37,6 +43,7 @@ class Campaign:
     """
 
     first_seed: int
+    trial: ModuleType = of_cluster
     seeds: int = 0
     cpu_s: float = 0.0
     virtual_s: float = 0.0
@@ -51,10 +58,10 @@ class Campaign:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
-                result = run(seed)
+                result = self.trial.run(seed)
             except Exception as error:
                 notes = getattr(error, "__notes__", [])[0 if trace else -1 :]
-                replay = f"replay: {REPLAY.format(seed=seed)}"
+                replay = f"replay: {self.trial.REPLAY.format(seed=seed)}"
                 self.failures.append("\n".join([f"{error!r}", *notes, replay]))
             else:
                 self._add(result, trace=trace)
@@ -86,12 +93,14 @@ def main() -> None:
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
+    parser.add_argument("--regions", action="store_true", help="several linked clusters")
     asked = parser.parse_args()
+    trial = of_regions if asked.regions else of_cluster
     if asked.seed is not None:
-        result = run(asked.seed, keep_all=asked.trace)
+        result = trial.run(asked.seed, keep_all=asked.trace)
         sys.stdout.write((result.trace if asked.trace else result.digest) + "\n")
         return
-    campaign = Campaign(first_seed=asked.first_seed)
+    campaign = Campaign(first_seed=asked.first_seed, trial=trial)
     cpu_s = math.inf if asked.seeds else asked.seconds
     campaign.run(cpu_s, trace=asked.trace, seeds_max=asked.seeds or math.inf)
     for failure in campaign.failures:

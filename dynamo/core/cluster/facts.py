@@ -62,6 +62,7 @@ LEVEL = b"l"
 MEMBER = b"m"
 PLACEMENT = b"r"
 PROPERTIES = b"p"
+REGIONS = b"g"
 TYPE = b"t"
 USER = b"u"
 

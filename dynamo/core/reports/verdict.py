@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports import node_rules, quorum_rules, replica_rules
+from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.quorum_rules import Outlook
 from dynamo.core.reports.vitals import Moving, NodeHealth, Situation
@@ -82,6 +82,7 @@ def judge(situation: Situation) -> Verdict:
         *node_rules.idle_nodes(seen),
         *node_rules.wrong_clocks(seen),
         *node_rules.certificates(seen),
+        *region_rules.regions(seen),
         *replica_rules.moves(seen),
         *node_rules.failed_requests(seen),
         *replica_rules.handoff(seen),

@@ -9,6 +9,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.fields import Amount, Whole
 from dynamo.core.reports.holdings import KeptHints
+from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import ExpiredKeys
 
 State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway"]
@@ -84,6 +85,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         is_unprotected: other machines reach a port of it that needs no login or certificate.
         certificate_left_s: until its first certificate expires, negative after; null without one.
         certificate_is_refused: its new certificate files are not usable.
+        regions: the other regions, as it alone sees them.
     """
 
     uptime_s: int | None = None
@@ -112,6 +114,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     is_unprotected: bool = False
     certificate_left_s: int | None = None
     certificate_is_refused: bool = False
+    regions: Regions = Regions()
 
     @property
     def is_full(self) -> bool:

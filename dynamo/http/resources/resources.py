@@ -20,6 +20,7 @@ from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import Metrics
 from dynamo.http.resources.objects import Objects
 from dynamo.http.resources.queries import Queries
+from dynamo.http.resources.regions import RegionRequests
 from dynamo.http.resources.server_info import ServerInfo
 from dynamo.http.resources.transfers import TransferRequests
 from dynamo.http.resources.users import UserRequests
@@ -65,6 +66,7 @@ class Resources:
         self.info = ServerInfo(api.admin, api.readiness, description)
         self.metrics = Metrics(statistics.figures, api.config.node_id, api.admin.health_if_known)
         self.users = UserRequests(api, small_bodies)
+        self.regions = RegionRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)
         self.transfers = TransferRequests(
             api,

@@ -9,6 +9,7 @@ from dynamo.http.routes import (
     datatypes,
     dumps,
     objects,
+    regions,
     server,
     transfers,
     users,
@@ -24,4 +25,5 @@ ROUTES: Final = (
     *dumps.routes(),
     *transfers.routes(),
     *users.routes(),
+    *regions.routes(),
 )

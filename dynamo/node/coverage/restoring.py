@@ -81,8 +81,10 @@ class Restoring:
             for copies in found:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
+                # The actors of a dump of another region may still write a shared key.
+                may_run = is_own or self._view.regions.book.share_of(key) is not None
                 outcome, state = states[key].restored(
-                    copies.state, group.conflicts, now_ms, is_own=is_own, undelete=undelete
+                    copies.state, group.conflicts, now_ms, is_own=may_run, undelete=undelete
                 )
                 outcomes[outcome] += 1
                 clock = clock_of(state)

@@ -2,8 +2,11 @@
 
 from collections.abc import Mapping
 
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import coerced
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.core.lifetimes import lifetime_of
+from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -32,6 +35,11 @@ class BucketProperties:
         current = self._view.properties.of(bucket)
         if current is not None and lifetime_of(changes).ttl_s not in (0, current.lifetime.ttl_s):
             self._view.require_level(2, "expiry")
+        if current is not None:
+            self._check_share(
+                bucket,
+                Properties.of({**current.everything, **coerced(changes)[0]}, rw_is_set=False),
+            )
         await self._publisher.publish(fact)
 
     async def reset(self, bucket: Bucket) -> None:
@@ -42,4 +50,18 @@ class BucketProperties:
         """
         fact = self._view.properties.reset(bucket, self._view.me)
         if fact is not None:
+            if (of_type := self._view.properties.of((bucket.bucket_type, b""))) is not None:
+                self._check_share(bucket, of_type)
             await self._publisher.publish(fact)
+
+    def _check_share(self, bucket: Bucket, after: Properties) -> None:
+        """Refuse properties that would change how a shared bucket treats conflicts."""
+        prefix = prefix_of(bucket)
+        for share in self._view.regions.book.shares.values():
+            overlaps = prefix.startswith(share.prefix) or share.prefix.startswith(prefix)
+            before = self._view.properties.of(bucket)
+            if overlaps and before is not None and fixed_in(after) != fixed_in(before):
+                raise BadRequest(
+                    f"{share} is shared with other regions, so its conflict policy and data type"
+                    " cannot change"
+                )

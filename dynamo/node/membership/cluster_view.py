@@ -16,6 +16,7 @@ from dynamo.core.cluster.facts import (
     MEMBER,
     PLACEMENT,
     PROPERTIES,
+    REGIONS,
     TYPE,
     USER,
     Fact,
@@ -35,6 +36,8 @@ from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.quorum import N_MAX
+from dynamo.core.regions.book import NAME as BOOK
+from dynamo.core.regions.facts import RegionFacts, join_region_facts
 from dynamo.core.users.book import ALL_BYTES_MAX, NAMES_MAX, UserBook
 from dynamo.core.users.records import join_users
 from dynamo.errors import CodecError, LevelTooLow, NotReady, Overloaded
@@ -66,6 +69,7 @@ class ClusterView:
         membership: the member records among them.
         properties: the bucket types and bucket properties among them.
         users: the users among them.
+        regions: the other regions among them, and what is shared with those.
         level: limits what this node makes, never what it takes (`core/cluster/levels.py`).
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
@@ -76,10 +80,13 @@ class ClusterView:
 
     def __init__(self, me: NodeId, partitions: int, properties: PropertyBook) -> None:
         self.me = me
-        self.facts = FactBook(joins={PROPERTIES: join_changes, USER: join_users})
+        self.facts = FactBook(
+            joins={PROPERTIES: join_changes, USER: join_users, REGIONS: join_region_facts}
+        )
         self.membership = Membership()
         self.properties = properties
         self.users = UserBook()
+        self.regions = RegionFacts()
         self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
@@ -102,7 +109,7 @@ class ClusterView:
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
-        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL))
+        self._check_room(fact, is_member=kind in (MEMBER, PLACEMENT, USER, LEVEL, REGIONS))
         if kind == MEMBER:
             record = decode_member(fact)
             if any(token >= self.ring.partitions for token in record.tokens):
@@ -120,6 +127,10 @@ class ClusterView:
         elif kind == USER:
             self.users.apply(fact)
             self.facts.replace(fact)
+        elif kind == REGIONS:
+            self.regions.apply(fact)
+            self.facts.replace(fact)
+            self._members_hash = b""
         elif kind == LEVEL:
             self.level = decode_level(fact)
             self.facts.replace(fact)
@@ -267,9 +278,12 @@ class ClusterView:
 
     @property
     def members_hash(self) -> bytes:
-        """A 16-byte hash of all member records; equal on nodes that know the same members."""
+        """A 16-byte hash of all member records, and of the book of regions if there is one.
+
+        It is equal on nodes that agree on who may hold a key.
+        """
         if not self._members_hash:
-            known = hashlib.blake2b(digest_size=16)
+            known = hashlib.blake2b(self.facts.fingerprint(BOOK) or b"", digest_size=16)
             for record in self.membership.all():
                 name = member_name(record.node_id)
                 known.update(name + (self.facts.fingerprint(name) or b""))

@@ -11,6 +11,8 @@ from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.lineage import forget_start
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
+from dynamo.core.regions.book import NAME as BOOK
+from dynamo.core.regions.book import Book
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -22,6 +24,8 @@ CHECK_S = 0.5
 
 async def forget_originals(marks: Marks, memory: FactStore) -> None:
     """Remove the start numbers of the original's nodes from the disk of a detached copy.
+
+    The copy is no region, and shares nothing.
 
     Raises:
         StorageError: the disk failed.
@@ -38,6 +42,8 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
                 yield replace(record, start=forget_start(record.start)).to_fact()
+            elif fact.name == BOOK:  # or it would speak for its original in other regions
+                yield Book().to_fact()
 
 
 async def check_old_address(

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.reports.holdings import Hints, KeptHints
 from dynamo.core.reports.key_copies import Excerpt, excerpt_of
+from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.vitals import RECENT_MIN, Vitals
 from dynamo.node.host import Host
@@ -34,6 +35,7 @@ class OwnReports:
         host: Host,
         *,
         is_serving: Callable[[], bool],
+        regions: Callable[[], Regions] = Regions,
     ) -> None:
         self._view = view
         self._links = links
@@ -47,6 +49,7 @@ class OwnReports:
         self._wall_ms = host.wall_ms
         self._cluster_ms = host.cluster_ms
         self._is_serving = is_serving
+        self._regions = regions
 
     def vitals(self) -> Vitals:
         """What the verdict needs to know of this node."""
@@ -82,6 +85,7 @@ class OwnReports:
             is_unprotected=bool(recorder.read("unprotected")),
             certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
             certificate_is_refused=recorder.has(refused) and bool(recorder.read(refused)),
+            regions=self._regions(),
         )
 
     def duplicates(self) -> Mapping[NodeId, str]:

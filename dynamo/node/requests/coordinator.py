@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.codec import decode_clock, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.operations import Result, Update, touch_from_now
+from dynamo.core.datatypes.operations import Result, Update, has_one_winner, touch_from_now
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, encode_key
@@ -96,6 +96,7 @@ class Coordinator:
         is_serving: Callable[[], bool],
     ) -> None:
         self._env = env
+        self._regions = env.view.regions
         self._clock_s = env.loop.time
         self._wall_ms = wall_ms
         self._observers = observers
@@ -103,6 +104,13 @@ class Coordinator:
         self.pages = Pages(env, versions, contexts, searching, observers)
         self._begin = self.pages.begin
         self.forwarded = ForwardedWrites(env, self._begin, is_serving)
+
+    def _encoded(self, key: Key) -> bytes:
+        """The key of a job. Raises `NotReady` while this region is being filled with its bucket."""
+        encoded = encode_key(key)
+        if self._regions.book.closed:
+            self._regions.check_serves(encoded)
+        return encoded
 
     def get(
         self,
@@ -120,7 +128,7 @@ class Coordinator:
             DeadlineExceeded: the read took too long.
         """
         until_s = self._clock_s() + timeout_s
-        return Job(self._begin, _STATE, key, encode_key(key), until_s, trace, session, quorum)
+        return Job(self._begin, _STATE, key, self._encoded(key), until_s, trace, session, quorum)
 
     def put(
         self,
@@ -149,7 +157,7 @@ class Coordinator:
             OutcomeUnknown: the connection to its coordinator was lost, or the answer was invalid.
             Overloaded: this node has too much to do; definite.
         """
-        encoded, context = encode_key(key), context or {}
+        encoded, context = self._encoded(key), context or {}
         if session is not None and conflicts is not Conflicts.SIBLINGS:
             context = session.covering(encoded, context)
         job = Job(self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session)
@@ -178,7 +186,9 @@ class Coordinator:
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
         self._env.view.require_level(2, "a data type")
-        encoded, until_s = encode_key(key), self._clock_s() + timeout_s
+        encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
+        if self._regions.book.prefixes and any(map(has_one_winner, update.operations)):
+            self._regions.check_claims(encoded)
         read, write = quorums_for(update, read, write)
         job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)
         job.is_ordered, job.known = is_ordered, session.covering(encoded, {}) if session else None
@@ -275,7 +285,7 @@ class Coordinator:
                 seen = state.seen()
                 existed = content_of(values_of(state), env.cluster_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and env.view.level >= 2:
-            seen = await writer.whole(encode_key(key), context, write, deadline_s)
+            seen = await writer.whole(self._encoded(key), context, write, deadline_s)
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
         if seen:
             tombstone = to_value(Version(seen), tombstone.modified_at_ms)

@@ -68,14 +68,18 @@ The proof does not cover a disk that returns to an older state: a node restored 
 is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
 be started with an empty disk instead.
 
+Keys that other regions have too need a wider proof (`node/regions/proof.py`).
+
 It follows that a node which sends on a state that was read from a disk must do so within S, or keep
 the state on its disk until it has arrived.
 """
 
 import asyncio
 import logging
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from typing import NamedTuple, Protocol
 
 from dynamo.core.deaths import is_dead
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
@@ -110,8 +114,38 @@ NOT_CHECKED = "not looked at yet"
 SWITCHED_OFF = "collection is switched off"
 
 
+class Asking(Protocol):
+    """What `Questions` does for a collector."""
+
+    def obstacle(self, state: bytes) -> str: ...
+
+    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]: ...
+
+
+class Proof(Protocol):
+    """Rounds that reach other nodes than those of this cluster, and their questions."""
+
+    settled: Round | None
+    obstacle: str
+
+    def questions(self, partitions: Sequence[int], settled: Round, /) -> Asking: ...
+
+
+class _Checked(NamedTuple):
+    """The keys of one proof that are ready for its questions, and since when they are quiet."""
+
+    questions: Asking
+    since: Since
+    ripe: list[Ripe]
+
+
 class Tombstones(Part):
-    """Collects the tombstones of the partitions that this node owns."""
+    """Collects the tombstones of the partitions that this node owns.
+
+    Attributes:
+        proof_of: returns the proof for an encoded key that other regions have too; else None.
+        waiting_for: how many keys the last check has left to each such proof.
+    """
 
     def __init__(
         self,
@@ -143,6 +177,8 @@ class Tombstones(Part):
             cluster_ms: the time by which values expire.
             collects: whether collection is switched on.
         """
+        self.proof_of: Callable[[bytes], Proof | None] = lambda _key: None
+        self.waiting_for = Counter[Proof | None]()
         self._view = view
         self._store = store
         self._objects = objects
@@ -211,33 +247,48 @@ class Tombstones(Part):
         Raises:
             StorageError: the disk cannot be read.
         """
-        found = TombstoneTally()
+        found, left = TombstoneTally(), Counter[Proof | None]()
         owned = (partition for partition in self._store.partitions() if self._owns(partition))
         while partitions := list(islice(owned, PARTITIONS_MAX)):
-            await self._check(partitions, found)
-        self._waiting = found
+            await self._check(partitions, found, left)
+        self._waiting, self.waiting_for = found, left
         if found.collected:
             log.info("tombstones collected", extra={"keys": found.collected})
 
-    async def _check(self, partitions: Sequence[int], found: TombstoneTally) -> None:
+    async def _check(
+        self, partitions: Sequence[int], found: TombstoneTally, left: Counter[Proof | None]
+    ) -> None:
         """Do the same for some partitions."""
-        settled = self._rounds.settled
-        questions = None if settled is None else self._questions(partitions, settled)
-        ripe: list[Ripe] = []
+        checks: dict[Proof | None, _Checked | None] = {}
         async for partition, tombstones in self._paced(partitions):
             found.found([one.since_ms for one in tombstones])
-            keys = [one.key for one in tombstones]
-            if self._rounds.obstacle:
-                found.wait(keys, self._rounds.obstacle)
-            elif settled is None:
-                found.wait(keys, SETTLING)
-            else:
-                ripe += self._ripe(partition, keys, settled.clocks[self._view.me], found)
-            while questions is not None and len(ripe) >= KEYS_MAX:
-                await self._collect_ripe(questions, ripe[:KEYS_MAX], found)
-                del ripe[:KEYS_MAX]
-        if questions is not None and ripe:
-            await self._collect_ripe(questions, ripe, found)
+            by_proof = defaultdict[Proof | None, list[bytes]](list)
+            for one in tombstones:
+                by_proof[self.proof_of(one.key)].append(one.key)
+            # Before anything is awaited, so that no round is newer than the choice of its proof.
+            checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
+            for proof, keys in by_proof.items():
+                left[proof] += len(keys)
+                check, obstacle = checks[proof], (proof or self._rounds).obstacle
+                if obstacle or check is None:
+                    found.wait(keys, obstacle or SETTLING)
+                    continue
+                check.ripe.extend(self._ripe(partition, keys, check, found))
+                while len(check.ripe) >= KEYS_MAX:
+                    left[proof] -= await self._collect_ripe(
+                        check.questions, check.ripe[:KEYS_MAX], found
+                    )
+                    del check.ripe[:KEYS_MAX]
+        for proof, check in checks.items():
+            if check is not None and check.ripe:
+                left[proof] -= await self._collect_ripe(check.questions, check.ripe, found)
+
+    def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _Checked | None:
+        """None if no round is settled."""
+        if (settled := (proof or self._rounds).settled) is None:
+            return None
+        questions = (proof.questions if proof else self._questions)(partitions, settled)
+        return _Checked(questions, settled.clocks[self._view.me], [])
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, list[Tombstone]]]:
         """The dead keys of some partitions, read page by page with pauses."""
@@ -257,17 +308,19 @@ class Tombstones(Part):
         return entries
 
     def _ripe(
-        self, partition: int, keys: Iterable[bytes], since: Since, found: TombstoneTally
+        self, partition: int, keys: Iterable[bytes], check: _Checked, found: TombstoneTally
     ) -> Iterator[Ripe]:
-        """The keys that were deleted before `since`, as far as this node knows."""
+        """The keys that were deleted before the settled round, as far as this node knows."""
         settling: list[bytes] = []
         for key in keys:
-            if not self._watch.is_quiet(key, since):
+            if not self._watch.is_quiet(key, check.since):
                 settling.append(key)
-            elif state := self._deleted(key):
-                yield Ripe(key, partition, digest_of(state))
-            else:
+            elif not (state := self._deleted(key)):
                 found.owned -= 1
+            elif obstacle := check.questions.obstacle(state):
+                found.wait([key], obstacle)
+            else:
+                yield Ripe(key, partition, digest_of(state))
         found.wait(settling, SETTLING)
 
     def _deleted(self, key: bytes) -> bytes | None:
@@ -280,9 +333,9 @@ class Tombstones(Part):
         return None
 
     async def _collect_ripe(
-        self, questions: Questions, ripe: Sequence[Ripe], found: TombstoneTally
-    ) -> None:
-        """Collect those of these keys that all nodes confirm, at the permitted rate."""
+        self, questions: Asking, ripe: Sequence[Ripe], found: TombstoneTally
+    ) -> int:
+        """Collect those of these keys that all nodes confirm, at the permitted rate; how many."""
         await self._pacer.admit(len(ripe), rate_min=self._allowance.rate)
         waits = await questions.collect(ripe)
         for key, reason in waits.items():
@@ -291,6 +344,7 @@ class Tombstones(Part):
         found.owned -= collected
         found.collected += collected
         self._count_collected(collected)
+        return collected
 
     def _count_collected(self, keys: int) -> None:
         self._counters.tombstones_collected += keys

@@ -78,16 +78,23 @@ class Questions:
         self._call_timeout_s = call_timeout_s
         self._holders: dict[int, list[NodeId]] | None = None
 
+    def obstacle(self, state: bytes) -> str:
+        """Why a dead state cannot be collected, whatever the nodes hold: never within a cluster."""
+        return ""
+
     async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
         """Collect what is possible. Returns the other keys with the reasons why they must wait."""
+        waits = await self.check(ripe)
+        return waits | await self.drop([one for one in ripe if one.key not in waits])
+
+    async def check(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+        """The keys that must wait, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled.members:
             return {one.key: "the members changed meanwhile" for one in ripe}
         primaries = {one.key: self._view.primaries(one.key) for one in ripe}
-        waits = await self._ask(ripe, primaries, self._holders)
-        settled = [one for one in ripe if one.key not in waits]
-        return waits | await self._collect(settled, primaries)
+        return await self._ask(ripe, primaries, self._holders)
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """The nodes that may hold anything in each partition, including those without an answer."""
@@ -137,14 +144,12 @@ class Questions:
             waits |= _obstacles(node, questions[node].keys, reply)
         return waits
 
-    async def _collect(
-        self, settled: Sequence[Ripe], primaries: dict[bytes, tuple[NodeId, ...]]
-    ) -> dict[bytes, str]:
+    async def drop(self, settled: Sequence[Ripe]) -> dict[bytes, str]:
         """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}
         for key, _, digest in settled:
-            for node in primaries[key]:
+            for node in self._view.primaries(key):
                 if node != me:
                     request = asked.setdefault(node, TombstoneCollect([], []))
                     request.keys.append(key)

@@ -1,6 +1,24 @@
 """The messages between nodes, by subsystem. `base.py` says how one is declared."""
 
 # Importing a module enters its messages in the tables by which frames are decoded.
-from dynamo.rpc.messages import coverage, membership, placement, replicas, reports, sync, tombstones
+from dynamo.rpc.messages import (
+    coverage,
+    membership,
+    placement,
+    regions,
+    replicas,
+    reports,
+    sync,
+    tombstones,
+)
 
-__all__ = ["coverage", "membership", "placement", "replicas", "reports", "sync", "tombstones"]
+__all__ = [
+    "coverage",
+    "membership",
+    "placement",
+    "regions",
+    "replicas",
+    "reports",
+    "sync",
+    "tombstones",
+]

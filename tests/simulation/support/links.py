@@ -46,6 +46,7 @@ class Link:
     Attributes:
         source: who sends.
         target: who receives.
+        base_s: its least latency.
         cut: how it is cut, None if it is open.
         stalled: to be called in this order when the link is open again.
     """
@@ -57,12 +58,12 @@ class Link:
         self.stalled: list[Callable[[], None]] = []
         self._weather = weather
         self._rng = rng
-        self._base_s = rng.uniform(*weather.base_s)
+        self.base_s = rng.uniform(*weather.base_s)
 
     def latency_s(self) -> float:
         """How long the next piece takes."""
         rng, weather = self._rng, self._weather
-        latency_s = self._base_s + rng.expovariate(1.0) * weather.jitter_s
+        latency_s = self.base_s + rng.expovariate(1.0) * weather.jitter_s
         if rng.random() < weather.spike_share:
             latency_s += rng.random() * weather.spike_s
         return latency_s

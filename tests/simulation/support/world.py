@@ -32,6 +32,8 @@ from dynamo.errors import StartupError
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import Planner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
+from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
+from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageMemory
 from dynamo.storage.engine import Table
 from dynamo.storage.level_lock import MemoryLevelLock
@@ -59,6 +61,7 @@ class Options:
 
     Attributes:
         nodes: how many; they are called n1, n2, ...
+        prefix: instead of that "n".
         seeds: how many of them, from the first on, are seeds.
         shared: if not 0, the nodes say in turn that they are on m1, m2, ... up to so many machines.
         planning_s: how long it takes to compute a placement.
@@ -74,6 +77,7 @@ class Options:
     """
 
     nodes: int = 3
+    prefix: str = "n"
     seeds: int = 2
     shared: int = 0
     planning_s: float = 0.0
@@ -175,15 +179,22 @@ class World:
         placements: all that any node has used, by the birth of their cluster and their epoch.
     """
 
-    def __init__(self, loop: VirtualLoop, seed: int, options: Options) -> None:
+    def __init__(
+        self, loop: VirtualLoop, seed: int, options: Options, beside: "World | None" = None
+    ) -> None:
+        """`beside` is another cluster, whose network and trace this one shares."""
         self.loop = loop
         self.options = options
-        self.trace = Trace(loop.time, keep_all=options.keep_all)
-        self.machines = {
-            name: Machine(name) for name in (NodeId(f"n{i + 1}") for i in range(options.nodes))
-        }
+        self.trace = beside.trace if beside else Trace(loop.time, keep_all=options.keep_all)
+        names = (NodeId(f"{options.prefix}{i + 1}") for i in range(options.nodes))
+        self.machines = {name: Machine(name) for name in names}
+        self.region_wire: Callable[[Wire], RegionWire] = PlainRegionWire
         self._seed = seed
-        self.network = Network(loop, self.rng("network"), options.weather, self.trace)
+        self.network = (
+            beside.network
+            if beside
+            else Network(loop, self.rng("network"), options.weather, self.trace)
+        )
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
         self.slept_s = 0.0
@@ -243,6 +254,7 @@ class World:
                 level_max=machine.level_max,
                 backup=machine.backup,
                 wire=wire,
+                region_wire=self.region_wire(wire),
                 rng=self.rng(f"node/{label}"),
                 wall_ms=lambda: EPOCH_MS + int(self.true_s() * 1000) + machine.skew_ms,
                 stopwatch_s=lambda: self.loop.time() - machine.slept_s,
@@ -337,7 +349,7 @@ class World:
 
     def add_machine(self, **settings: Any) -> NodeId:
         """A further machine, whose seeds are all others; returns its name."""
-        machine = Machine(NodeId(f"n{len(self.machines) + 1}"))
+        machine = Machine(NodeId(f"{self.options.prefix}{len(self.machines) + 1}"))
         machine.seeds = {name: name for name in self.names}
         machine.settings = settings
         self.machines[machine.name] = machine

@@ -10,6 +10,7 @@ import { moveCard } from "../ring/moves.js";
 import { backlog } from "./backlog.js";
 import { charts } from "./charts.js";
 import { nodeTable } from "./nodes.js";
+import { regionsCard } from "./regions.js";
 
 export function overviewView(page) {
   const { health } = page;
@@ -21,6 +22,7 @@ export function overviewView(page) {
     verdictCard(page),
     moving && card("Moves", moving, moveCard),
     nodeTable(health),
+    regionsCard(health),
     charts(health, silent),
     backlog(health, silent),
   ];

@@ -11,6 +11,8 @@ from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.moves.changes import Changes, Commit
 from dynamo.core.moves.report import MoveStatus, Preview
+from dynamo.core.regions.book import Card
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
 from dynamo.core.reports.divergence import Comparison, Divergence
 from dynamo.core.reports.history import History
@@ -18,18 +20,19 @@ from dynamo.core.reports.holdings import Held, Hints, HintsWaited
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.members import Members, Place, Rights, RingTable
 from dynamo.core.reports.partitions import Partitions
+from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.verdict import Health
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.http.openapi.parts import Json, named, or_null, table
 
-_REQUESTS: Final = (Changes, Commit, UserChange)
+_REQUESTS: Final = (Changes, Commit, UserChange, Naming, Card, Turn, Sharing, Awaited)
 _REPORTS: Final = (
     *(Members, RingTable, RoutingTable, Place, Partitions, Rights),
     *(Held, Hints, HintsWaited, Tombstones, KeyCopies, Divergence, Comparison),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
-    *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus),
+    *(Health, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
 )
 
 _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)

@@ -7,17 +7,19 @@ A key that was collected never shows its dots again. So the search also ends whe
 anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of those.
 Otherwise all nodes must have answered, and twice, since a hint may have gone from one that was
 asked late to one that was asked early.
+
+The other regions of a shared key are searched at the same time, and all must answer likewise.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from dynamo.core.codec import decode_siblings
 from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
 from dynamo.core.session_tokens import Mark, Session
-from dynamo.core.siblings import Siblings
+from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
 from dynamo.node.membership.cluster_view import ClusterView
@@ -30,9 +32,16 @@ SEARCH_S_MAX: Final = 2.0
 
 PAUSE_S: Final = 0.1
 
+Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
+"""By name, the searches of other regions."""
+
 
 class Searching(Part):
-    """Searches for the writes of sessions, and answers the searches of other nodes."""
+    """Searches for the writes of sessions, and answers the searches of other nodes.
+
+    Attributes:
+        abroad: returns the other regions that may have the dots of a mark of an encoded key.
+    """
 
     def __init__(
         self,
@@ -43,6 +52,7 @@ class Searching(Part):
         *,
         replica_timeout_s: float,
     ) -> None:
+        self.abroad: Callable[[bytes, Mark], Abroad] = lambda _key, _mark: {}
         self._view = view
         self._send = send
         self._replica = replica
@@ -87,24 +97,34 @@ class Searching(Part):
         """
         mark = session.mark(key)
         if mark is not None and not state.clock().has_seen(mark.context):
-            state, holders = await self._search(key, mark, state, until_s), 0
+            state, holders = (
+                await self._search(key, mark, state, until_s, self.abroad(key, mark)),
+                0,
+            )
         session.read(key, state.clock(), holders)
         return state
 
-    async def _search(self, key: bytes, mark: Mark, known: Siblings, until_s: float) -> Siblings:
+    async def here(self, key: bytes, mark: Mark, until_s: float) -> Siblings:
+        """Search this cluster for another region. Raises as `complete`."""
+        return await self._search(key, mark, EMPTY, until_s, {})
+
+    async def _search(
+        self, key: bytes, mark: Mark, known: Siblings, until_s: float, abroad: Abroad
+    ) -> Siblings:
         self._searches += 1
         search = _Search(self._send, key, mark, known)
         within_s = min(until_s - self._clock_s(), SEARCH_S_MAX)
         try:
             async with asyncio.timeout(within_s):
                 # Half of the time at most, so that a slow primary leaves time for the other nodes.
-                await search.run(self._view, min(within_s / 2, self._replica_timeout_s))
+                at_home = search.run(self._view, min(within_s / 2, self._replica_timeout_s))
+                await (search.beside(at_home, abroad) if abroad else at_home)
         except TimeoutError:
             self._failed += 1
+            silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
             raise DeadlineExceeded(
                 "the nodes that answer lack what this session has read or written (no answer from"
-                f" {', '.join(sorted(search.silent)) or 'some'}): try again, or read without the"
-                " token to accept an older value",
+                f" {silent}): try again, or read without the token to accept an older value",
                 definite=True,
             ) from None
         return search.known
@@ -116,6 +136,7 @@ class _Search:
     def __init__(self, send: Send, key: bytes, mark: Mark, known: Siblings) -> None:
         self.known = known
         self.silent: set[NodeId] = set()
+        self.regions: set[str] = set()  # those that have not answered
         self._send = send
         self._key = key
         self._mark = mark
@@ -136,6 +157,31 @@ class _Search:
                 return
             all_answered = not self.silent
             await asyncio.sleep(PAUSE_S if self.silent else 0)
+
+    async def beside(self, at_home: Awaitable[None], abroad: Abroad) -> None:
+        """Search other regions meanwhile, until everything is found or all searches have ended."""
+
+        async def search(region: str) -> None:
+            while region in self.regions:
+                try:
+                    found = await abroad[region]()
+                except DynamoError:
+                    await asyncio.sleep(PAUSE_S)
+                else:
+                    self.known = self.known.merge(found)
+                    self.regions.remove(region)
+
+        self.regions = {*abroad}
+        searches = [asyncio.ensure_future(one) for one in (at_home, *map(search, abroad))]
+        try:
+            running = {*searches}
+            while running and not self._has_all():
+                ended, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                for one in ended:
+                    one.result()
+        finally:
+            for one in searches:
+                one.cancel()
 
     def _has_all(self) -> bool:
         return self.known.clock().has_seen(self._mark.context)

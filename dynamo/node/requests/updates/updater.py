@@ -55,7 +55,9 @@ def quorums_for(
 def begin_read(env: Environment, job: AnyJob) -> None:
     """Note the times that count from the start of an update's read."""
     job.sends_until_s = env.loop.time() + env.stragglers_s_max
-    job.settled_ms = env.time.passed_ms() - updates.SETTLED_MS
+    job.settled_ms = env.view.regions.settled_ms(
+        job.encoded, env.time.passed_ms() - updates.SETTLED_MS
+    )
 
 
 def may_settle(env: Environment, job: AnyJob) -> bool:

@@ -13,6 +13,7 @@ policy and everything that this node holds of the key: its own copy and its hint
 import logging
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec import Struct
 
@@ -70,7 +71,7 @@ class VersionGenerator:
         siblings_bytes_max: int,
         on_detached: Callable[[bytes], None],
         is_hinted: Callable[[bytes], bool] = lambda _key: False,
-        settled_ms: Callable[[], int] = lambda: 0,
+        settled_ms: Callable[[bytes], int] = lambda _key: 0,
     ) -> None:
         """Write nothing yet.
 
@@ -84,7 +85,7 @@ class VersionGenerator:
             siblings_bytes_max: limit for the total size of the siblings of a key.
             on_detached: called with the encoded key of each detached write.
             is_hinted: tells whether this node has a hint of an encoded key.
-            settled_ms: an instant up to which this node has missed no touch.
+            settled_ms: an instant up to which this node has missed no touch of an encoded key.
         """
         self._objects = objects
         self._on_detached = on_detached
@@ -114,7 +115,7 @@ class VersionGenerator:
             is_crowded = len(state) >= min(EXPIRED_KEPT_MAX, self._siblings_max) or (
                 state.size_bytes + len(value) > self._siblings_bytes_max
             )
-            until_ms = self._cluster_ms if is_crowded else self._settled_ms
+            until_ms = self._cluster_ms if is_crowded else partial(self._settled_ms, put.key)
             context = join_contexts(context, expired_dots(state, until_ms))
         elif self._is_hinted(put.key):
             # A hint may have more than the own copy: that was damaged, or this node stood in.

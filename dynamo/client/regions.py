@@ -1,0 +1,78 @@
+"""Links a cluster with other regions. Changes need a login with `dynamo.admin`."""
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+import msgspec
+
+from dynamo.client.answers import expect, require_route
+from dynamo.client.bucket_requests import Shared
+from dynamo.client.errors import BadAnswer
+from dynamo.client.requests import Request
+from dynamo.core.regions.book import Card, State
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.reports.regions import Regions
+from dynamo.errors import BadRequest
+
+_T = TypeVar("_T")
+
+
+class RegionAdmin:
+    """The regions of a cluster; this is `Client.regions`.
+
+    Each change is made in the region that is asked, and returns the status afterwards. It raises
+    `Refused` for a mistake, and changes nothing then.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
+
+    async def status(self) -> Regions:
+        """How far the other regions are behind, and what is shared with them."""
+        return await self._ask(Request(method="GET", path="/admin/regions"), Regions)
+
+    async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
+        """The card of this region, for `add` in the others. The first call names the region."""
+        return await self._ask(_post("card", Naming(name=name, addresses=[*addresses])), Card)
+
+    async def add(self, card: Card) -> Regions:
+        """Link with another region, or take its new addresses and authority."""
+        return await self._ask(_post("add", card), Regions)
+
+    async def turn(self, region: str, state: State) -> Regions:
+        """Have another region "paused", "linked" again, or "removed" for good."""
+        return await self._ask(_post("turn", Turn(region=region, state=state)), Regions)
+
+    async def share(
+        self, bucket_type: str, bucket: str = "", *, among: Sequence[str], claims: str = ""
+    ) -> Regions:
+        """Share a bucket type or one bucket among some regions; among none to end the share."""
+        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], claims=claims)
+        return await self._ask(_post("share", asked), Regions)
+
+    async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
+        """Wait until another region has all that was acknowledged here before."""
+        request = _post("wait", Awaited(region=region, timeout_s=timeout_s), is_idempotent=False)
+        return await self._ask(request, Regions, timeout_s + self._shared.timeout_s)
+
+    async def _ask(self, request: Request, kind: type[_T], timeout_s: float | None = None) -> _T:
+        answer = require_route(await self._shared.exchange(request, timeout_s), "regions")
+        expect(answer, 200, read=request.is_read)
+        try:
+            return msgspec.json.decode(answer.body, type=kind)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise BadAnswer(f"malformed answer: {error}", definite=request.is_read) from error
+
+
+def _post(end: str, asked: msgspec.Struct, *, is_idempotent: bool = True) -> Request:
+    try:
+        body = msgspec.json.encode(asked)
+    except UnicodeError:
+        raise BadRequest("the names of regions and of what they share must be valid text") from None
+    return Request(
+        method="POST",
+        path=f"/admin/regions/{end}",
+        headers={"Content-Type": "application/json"},
+        body=body,
+        is_idempotent=is_idempotent,
+    )

@@ -1,0 +1,23 @@
+"""Checks the names of regions on the command line."""
+
+import click
+
+from dynamo.core.ids import is_node_id
+from dynamo.core.regions.book import REGIONS_MAX
+
+
+def region_name(ctx: click.Context | None, param: click.Parameter | None, name: str) -> str:
+    """The name of one region."""
+    if not is_node_id(name):
+        raise click.BadParameter(
+            f"{name!r:.80} is no name: 1 to 64 of a-z 0-9 . _ -, a letter or digit first"
+        )
+    return name
+
+
+def region_names(ctx: click.Context | None, param: click.Parameter | None, text: str) -> list[str]:
+    """The names of several, separated by commas."""
+    names = [region_name(ctx, param, name.strip()) for name in text.split(",")]
+    if not 2 <= len(set(names)) == len(names) <= REGIONS_MAX:
+        raise click.BadParameter(f"name 2 to {REGIONS_MAX} different regions, such as eu,us")
+    return names

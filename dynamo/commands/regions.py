@@ -1,0 +1,227 @@
+"""`dynamo region`: links clusters as regions, shares buckets, and shows how far each is behind."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import BinaryIO, Final, TypeVar
+
+import click
+import msgspec
+
+from dynamo.client.client import Client
+from dynamo.client.regions import RegionAdmin
+from dynamo.commands.key_options import as_json, examples
+from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.commands.region_options import region_name, region_names
+from dynamo.core.regions.book import Card
+from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN
+from dynamo.core.reports.regions import Regions
+from dynamo.terminal.console import plain_console
+from dynamo.terminal.options import asks_nodes, credentials
+
+TIMEOUT_S: Final = 60.0
+CARD_BYTES_MAX: Final = 64 * 1024
+
+_T = TypeVar("_T")
+
+_type = click.option("--type", "bucket_type", help="The bucket type.  [default: default]")
+_bucket = click.option("--bucket", default="", help="One bucket of it; by default all.")
+_other = click.argument("name", callback=region_name)
+
+
+@click.group()
+def region() -> None:
+    """Replicate buckets between clusters, all of which take writes.
+
+    Each command acts on the region that it asks, so most are run once in every region. Changes need
+    the login of an administrator, even while logins are off; on the machine of a node, --config
+    with its settings file is enough.
+    """
+
+
+def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -> _T:
+    async def asked() -> _T:
+        async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
+            return await request(client.regions)
+
+    return asyncio.run(asked())
+
+
+@region.command(epilog=examples("dynamo region card eu > eu.card"))
+@asks_nodes
+@click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Where other regions reach a link_port, if not at the addresses that the nodes advertise."
+    " Can be given up to 8 times.",
+)
+@click.argument("name", callback=region_name)
+def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
+    """Name this cluster as a region, and print its card for the others. It holds no secret."""
+    print_json(msgspec.to_builtins(_ask(urls, lambda regions: regions.card(name, addresses))))
+
+
+@region.command(epilog=examples("dynamo region add us.card"))
+@asks_nodes
+@click.argument("file", type=click.File("rb"))
+def add(urls: list[str], file: BinaryIO) -> None:
+    """Link with the region of a card. A newer card of the same region replaces its addresses."""
+    try:
+        theirs = msgspec.json.decode(file.read(CARD_BYTES_MAX), type=Card)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        why = f"that is no card ({error!s:.100}); `dynamo region card` prints one"
+        raise click.ClickException(why) from error
+    here = _ask(urls, lambda regions: regions.add(theirs)).name
+    click.echo(
+        f"{here} has added {theirs.name}; the link works once {theirs.name} has added {here}"
+    )
+
+
+def _shared(bucket_type: str | None, bucket: str) -> str:
+    if not (bucket_type or bucket):
+        raise click.UsageError("give --type, --bucket, or both")
+    return bucket_type or "default"
+
+
+@region.command(
+    epilog=examples(
+        "dynamo region share --type carts --among eu,us",
+        "dynamo region share --type redis --bucket 0 --among eu,us --claims each",
+    )
+)
+@asks_nodes
+@_type
+@_bucket
+@click.option(
+    "--among", required=True, callback=region_names, metavar="NAMES", help="All its regions."
+)
+@click.option(
+    "--claims",
+    default="",
+    metavar="REGION|each",
+    help="Who decides SET NX and the like: one region, and the others refuse them; or each region"
+    " for itself. Required for Redis databases.",
+)
+def share(
+    urls: list[str], bucket_type: str | None, bucket: str, among: list[str], claims: str
+) -> None:
+    """Share a bucket or a bucket type, or change its regions.
+
+    Run it in each of these regions, first in the one that has the data. In the others the bucket
+    must be empty, and answers 503 until it is filled.
+    """
+    named = _shared(bucket_type, bucket)
+    here = _ask(urls, lambda it: it.share(named, bucket, among=among, claims=claims)).name
+    others = ", ".join(name for name in among if name != here)
+    click.echo(f"{here} shares it with {others}; `dynamo region status` shows when all regions do")
+
+
+@region.command(epilog=examples("dynamo region unshare --type carts"))
+@asks_nodes
+@_type
+@_bucket
+def unshare(urls: list[str], bucket_type: str | None, bucket: str) -> None:
+    """Stop sharing a bucket or a bucket type. What has crossed stays where it is."""
+    named = _shared(bucket_type, bucket)
+    here = _ask(urls, lambda regions: regions.share(named, bucket, among=())).name
+    click.echo(f"{here} does not share it any more; in the others, unshare it or change --among")
+
+
+@region.command(epilog=examples("dynamo region pause us"))
+@asks_nodes
+@_other
+def pause(urls: list[str], name: str) -> None:
+    """Stop talking to a region during a long outage, so that new dead keys can be collected.
+
+    Run it in all other regions. No write is lost.
+    """
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} has paused {name}")
+
+
+@region.command(epilog=examples("dynamo region resume us"))
+@asks_nodes
+@_other
+def resume(urls: list[str], name: str) -> None:
+    """End the pause of a region. Both catch up by themselves."""
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} has resumed {name}")
+
+
+@region.command(epilog=examples("dynamo region remove us --yes"))
+@asks_nodes
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@_other
+def remove(urls: list[str], yes: bool, name: str) -> None:
+    """Give a region up for good. Run it in all other regions."""
+    if not yes:
+        click.echo(f"Writes that only {name} has are lost, and it can never be linked again.")
+        click.confirm(f"Remove {name}?", abort=True)
+    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'removed')).name} has removed {name}")
+
+
+@region.command(epilog=examples("dynamo region wait us --timeout 600"))
+@asks_nodes
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.IntRange(1, 3600),
+    default=60,
+    show_default=True,
+    help="In seconds.",
+)
+@_other
+def wait(urls: list[str], timeout_s: int, name: str) -> None:
+    """Wait until a region has all that was acknowledged here. All nodes here must be up."""
+    here = _ask(urls, lambda regions: regions.wait(name, timeout_s)).name
+    click.echo(f"{name} has all that was acknowledged in {here}")
+
+
+@region.command(epilog=examples("dynamo region status", "dynamo region status --json"))
+@asks_nodes
+@as_json
+def status(urls: list[str], as_json: bool) -> None:
+    """Show the lag of each region and the state of each share.
+
+    The exit status is 5 if a region cannot be reached, or a share is not in order.
+    """
+    report = _ask(urls, RegionAdmin.status)
+    if as_json:
+        print_json(msgspec.to_builtins(report))
+    elif report.name:
+        _print(report)
+    else:
+        click.echo("this cluster is no region; `dynamo region card NAME` makes it one")
+    if _problems(report):
+        raise SystemExit(Exit.UNSETTLED)
+
+
+def _print(report: Regions) -> None:
+    console = plain_console()
+    console.print(f"this is {report.name}")
+    regions = table_of("region", "state", "lag", "queued keys", "compared")
+    for one in report.regions:
+        state = "unreachable" if one.problem else one.state
+        lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
+        ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
+        figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
+        regions.add_row(one.name, state, *figures)
+    shares = table_of("share", "among", "claims", "stage", "keys received", "dead keys")
+    for it in report.shares:
+        counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
+        shares.add_row(printable(it.name), ",".join(it.among), it.claims, it.stage, *counts)
+    for table in (regions, shares):
+        if table.rows:
+            console.print(table)
+    for problem in _problems(report):
+        console.print(printable(problem))
+
+
+def _problems(report: Regions) -> list[str]:
+    found = [f"{node} does not answer, so the lag is unknown" for node in report.silent]
+    for one in report.regions:
+        if one.problem:
+            found.append(f"{one.name} cannot be reached: {one.problem}")
+            if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
+                found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
+    unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
+    return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]

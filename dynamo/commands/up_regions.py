@@ -1,0 +1,83 @@
+"""`dynamo up --regions`: starts local clusters, links them, and reports nodes that die."""
+
+import asyncio
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+import click
+from rich.console import Console
+
+from dynamo.commands.region_options import region_names
+from dynamo.commands.up import REFRESH_S, on_stop_signals, run_unless_stopped
+from dynamo.local.cluster import LocalCluster
+from dynamo.local.node_process import ProcessState
+from dynamo.local.regions import NODES_DEFAULT, NODES_MAX, Distance, first_of, local_regions
+
+
+def up_regions(
+    data_dir: Path,
+    regions: str,
+    nodes: int | None,
+    base_port: int,
+    cluster: Callable[..., LocalCluster],
+    delay_ms: int,
+    console: Console,
+) -> int:
+    """Check the options of `dynamo up --regions`, and run it. Returns the exit status."""
+    names = region_names(None, None, regions)
+    if (nodes or 0) > NODES_MAX:
+        raise click.UsageError(f"a region on this machine has at most {NODES_MAX} nodes")
+    cluster = partial(cluster, nodes=nodes or NODES_DEFAULT)
+    return asyncio.run(_run(data_dir, names, base_port, cluster, delay_ms / 1000, console))
+
+
+async def _run(
+    data_dir: Path,
+    names: Sequence[str],
+    base_port: int,
+    cluster: Callable[..., LocalCluster],
+    delay_s: float,
+    console: Console,
+) -> int:
+    """As `run_up`, for the arguments of `local_regions`."""
+    stopping, regions = on_stop_signals(), dict[str, LocalCluster]()
+    console.print(f"starting the regions {', '.join(names)} in {data_dir}")
+    async with AsyncExitStack() as running:
+
+        async def start() -> None:
+            starting = local_regions(data_dir, names, base_port, cluster, Distance(delay_s))
+            regions.update(await running.enter_async_context(starting))
+
+        if not await run_unless_stopped(stopping, start()):
+            return 0
+        _print_first_steps(regions, console)
+        alive = [(name, node) for name, one in regions.items() for node in one.nodes.values()]
+        while alive and await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S)):
+            for name, node in [one for one in alive if one[1].state is ProcessState.DIED]:
+                alive.remove((name, node))
+                console.print(
+                    f"{node.node_id} of {name} died; last in its log: {node.last_words()}"
+                )
+                console.print(f"  start it again with: dynamo serve --config {node.settings_path}")
+        console.print("stopping all nodes" if alive else "no node is left")
+    console.print(f"all stopped; the data stays in {data_dir}")
+    return 0 if alive else 1
+
+
+def _print_first_steps(regions: Mapping[str, LocalCluster], console: Console) -> None:
+    for name, cluster in regions.items():
+        ports = (node.config.redis_port for node in cluster.nodes.values())
+        redis = ", ".join(str(port) for port in ports if port) or "none"
+        console.print(f"{name}: HTTP on {', '.join(cluster.urls)}; Redis on port {redis}")
+    nodes = [*map(first_of, regions.values())]
+    configs = [f"--config {shlex.quote(str(node.settings_path))}" for node in nodes]
+    console.print("\nThe regions are linked. In another terminal, share a bucket and write to it:")
+    for config in configs:
+        console.print(f"  dynamo region share --bucket b --among {','.join(regions)} {config}")
+    console.print(f"  dynamo put b k hello {configs[0]}")
+    console.print(f"  dynamo region wait {[*regions][-1]} {configs[0]}")
+    console.print(f"  dynamo get b k {configs[-1]}")
+    console.print("\nCtrl-C stops all nodes.")

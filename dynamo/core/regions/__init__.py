@@ -1,0 +1,1 @@
+"""Regions: which clusters are linked, and which buckets they share."""

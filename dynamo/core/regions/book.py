@@ -1,0 +1,286 @@
+"""The book of a region: the other regions, and the buckets that it shares with them.
+
+Each region has a book of its own, which only its own operators change. So no region can make
+another one share a bucket. Two books agree on a share if its `terms` are equal.
+
+The book is one fact. Every entry only grows under the join, so a book that was changed never equals
+an earlier one.
+"""
+
+import enum
+from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property
+from hashlib import blake2b
+from typing import Annotated, Final, Literal, NewType, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import CodecError
+
+NAME: Final = REGIONS + b"book"
+LEVEL: Final = 3
+
+REGIONS_MAX: Final = 8
+ADDRESSES_MAX: Final = 8
+SHARES_MAX: Final = 32
+"""Each has hash trees of its own, which take 2 MiB on a node."""
+
+EACH: Final = "each"
+"""Instead of the region that decides claims: every region decides for itself."""
+
+RegionId = NewType("RegionId", str)
+"""Drawn when a cluster is named as a region. A name can be used again, an identity never."""
+
+Name = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9][a-z0-9._-]{0,63}\Z")]
+_Identity = Annotated[RegionId, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
+_Address = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,255}:[0-9]{1,5}\Z")]
+
+State = Literal["linked", "paused", "removed"]
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+
+class Card(msgspec.Struct, frozen=True, kw_only=True):
+    """What another region must know to link with this one. It holds no secret.
+
+    Attributes:
+        name: of the region.
+        identity: of the region.
+        cluster: the name of its cluster, which the certificates of its nodes have.
+        partitions: of its cluster.
+        addresses: `host:port` of some of its nodes. Any of them serves for the whole region.
+        authority: in PEM, the issuers of its nodes' certificates; "" without TLS.
+    """
+
+    name: Name
+    identity: _Identity
+    cluster: Name
+    partitions: int
+    addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=ADDRESSES_MAX)]
+    authority: Annotated[str, msgspec.Meta(max_length=16_384)] = ""
+
+
+class Region(msgspec.Struct, frozen=True):
+    """Another region.
+
+    Attributes:
+        card: the last one that was added.
+        version: counts the cards.
+        turns: counts pauses and resumptions, so it is odd in a pause.
+        is_removed: for good.
+        gone: the nodes that it has removed. They may still run, with old data.
+    """
+
+    card: Card
+    version: int = 1
+    turns: int = 0
+    is_removed: bool = False
+    gone: tuple[str, ...] = ()
+
+    @property
+    def state(self) -> State:
+        """Only a linked region is talked to."""
+        return "removed" if self.is_removed else "paused" if self.turns % 2 else "linked"
+
+
+class Stage(enum.IntEnum):
+    """How far a region is with a share. The numbers are stored, and only rise."""
+
+    JOINING = 1
+    """It takes nothing, until all nodes of all regions of the share have it in their books."""
+
+    FILLING = 2
+    """It takes states, but serves no client."""
+
+    SERVING = 3
+    ENDED = 4
+
+
+class Share(msgspec.Struct, frozen=True, kw_only=True):
+    """A bucket or bucket type that regions have in common.
+
+    Attributes:
+        prefix: of its encoded keys.
+        origin: drawn by the region that shared it first. Data of two origins is never merged, since
+            one side may hold values that the other has deleted and collected.
+        among: its regions, with this one; in order.
+        conflicts: the policy of its buckets.
+        datatype: that of its buckets; "" if none.
+        claims: the region that decides claims, or `EACH`; "" if none may.
+        stage: of this region.
+        since: the `version` with which this region began to share it.
+        version: counts the changes of this entry.
+    """
+
+    prefix: Annotated[bytes, msgspec.Meta(min_length=2)]
+    origin: bytes
+    among: tuple[RegionId, ...]
+    conflicts: Conflicts
+    datatype: str = ""
+    claims: str = ""
+    stage: Stage = Stage.SERVING
+    since: int = 1
+    version: int = 1
+
+    @property
+    def names(self) -> tuple[str, str]:
+        """Its bucket type, and its bucket or ""."""
+        type_end = 1 + self.prefix[0]
+        bucket_type, bucket = self.prefix[1:type_end], self.prefix[type_end + 2 :]
+        return bucket_type.decode(errors="replace"), bucket.decode(errors="replace")
+
+    def __str__(self) -> str:
+        return "/".join(filter(None, self.names))
+
+
+class Book(msgspec.Struct, frozen=True, dict=True):
+    """The book.
+
+    Attributes:
+        me: the identity of this region; "" while the cluster is none.
+        name: of this region.
+        regions: the others, also the removed ones.
+        entries: the shares by their prefixes in hex, also those that have ended.
+    """
+
+    me: RegionId = RegionId("")
+    name: str = ""
+    regions: dict[RegionId, Region] = {}
+    entries: dict[str, Share] = {}
+
+    @cached_property
+    def shares(self) -> Mapping[bytes, Share]:
+        """The shares by origin, in the order of their prefixes."""
+        ordered = (share for _, share in sorted(self.entries.items()))
+        return {share.origin: share for share in ordered if share.stage is not Stage.ENDED}
+
+    @cached_property
+    def prefixes(self) -> tuple[bytes, ...]:
+        """Those of all shares."""
+        return tuple(share.prefix for share in self.shares.values())
+
+    @cached_property
+    def closed(self) -> tuple[bytes, ...]:
+        """The prefixes of the shares that serve no client yet."""
+        return tuple(one.prefix for one in self.shares.values() if one.stage is not Stage.SERVING)
+
+    @cached_property
+    def linked(self) -> Mapping[RegionId, Region]:
+        """The regions that are talked to."""
+        return {key: one for key, one in sorted(self.regions.items()) if one.state == "linked"}
+
+    def share_of(self, key: bytes) -> Share | None:
+        """The share of an encoded key or bucket; None if it is resident."""
+        if key.startswith(self.prefixes):
+            for share in self.shares.values():
+                if key.startswith(share.prefix):
+                    return share
+        return None
+
+    def others(self, share: Share) -> list[RegionId]:
+        """The other regions of a share, linked or paused."""
+        return [r for r in share.among if r in self.regions and not self.regions[r].is_removed]
+
+    def shared_with(self, origin: bytes, region: RegionId) -> Share | None:
+        """The share of this origin, if a linked region is among its regions."""
+        share = self.shares.get(origin)
+        return share if share and region in share.among and region in self.linked else None
+
+    def may_cross(self, origin: bytes, region: RegionId, keys: Iterable[bytes]) -> bool:
+        """Whether these encoded keys may go to a region, or come from it.
+
+        Sender and receiver both ask this, for every message that names a key or has a digest.
+        """
+        share = self.shared_with(origin, region)
+        if share is None or share.stage is Stage.JOINING:
+            return False
+        return all(key.startswith(share.prefix) for key in keys)
+
+    def named(self, name: str) -> RegionId | None:
+        """The region of this name that is not removed; it may be this one."""
+        if name == self.name:
+            return self.me
+        present = (key for key, one in sorted(self.regions.items()) if not one.is_removed)
+        return next((key for key in present if self.regions[key].card.name == name), None)
+
+    def name_of(self, region: str) -> str:
+        """The name of a region. Anything else, such as `EACH`, is returned as it is."""
+        known = self.regions.get(RegionId(region))
+        return known.card.name if known else self.name if region == self.me else region
+
+    def terms(self, share: Share, own_gone: tuple[str, ...]) -> bytes:
+        """A hash of all on which the regions of a share must agree.
+
+        `own_gone` are the nodes that this region has removed, in order.
+        """
+        gone: dict[RegionId, tuple[str, ...] | None] = {self.me: own_gone}
+        for region in self.others(share):
+            gone[region] = self.regions[region].gone if region in self.linked else None
+        agreed = share.prefix, share.origin, share.conflicts, share.datatype, share.claims, gone
+        return blake2b(_encode(agreed), digest_size=8).digest()
+
+    def with_region(self, region: Region) -> "Book":
+        """The book with a new or changed region."""
+        return replace(self, regions={**self.regions, region.card.identity: region})
+
+    def with_share(self, share: Share) -> "Book":
+        """The book with a new or changed share."""
+        return replace(self, entries={**self.entries, share.prefix.hex(): share})
+
+    def to_fact(self) -> Fact:
+        """The book for gossip."""
+        return Fact(NAME, b"", _encode(self))
+
+
+_encode = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+def decode_as(data: bytes, kind: type[_V]) -> _V:
+    """Decode something about regions.
+
+    Raises:
+        CodecError: it is malformed.
+    """
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        raise CodecError(f"not a record of regions: {error!s:.100}") from error
+
+
+def join_books(one: Book, other: Book) -> Book:
+    """The book that has the changes of both."""
+    me, name = max((one.me, one.name), (other.me, other.name))
+    regions = united(one.regions, other.regions, _join_regions)
+    return Book(me, name, regions, united(one.entries, other.entries, _join_shares))
+
+
+def united(
+    one: Mapping[_K, _V], other: Mapping[_K, _V], join: Callable[[_V, _V], _V]
+) -> dict[_K, _V]:
+    """The entries of both; those that both have are joined."""
+    return {**one, **{key: join(one[key], it) if key in one else it for key, it in other.items()}}
+
+
+def _join_regions(one: Region, other: Region) -> Region:
+    newer = max(one, other, key=lambda region: (region.version, _encode(region.card)))
+    return replace(
+        newer,
+        turns=max(one.turns, other.turns),
+        is_removed=one.is_removed or other.is_removed,
+        gone=tuple(sorted({*one.gone, *other.gone})),
+    )
+
+
+def _join_shares(one: Share, other: Share) -> Share:
+    def beginning(share: Share) -> tuple[int, bytes]:
+        return share.since, share.origin
+
+    if beginning(one) != beginning(other):
+        return max(one, other, key=beginning)
+    stage = max(one.stage, other.stage)
+    both = replace(one, stage=stage), replace(other, stage=stage)
+    return max(both, key=lambda share: (share.version, _encode(share)))

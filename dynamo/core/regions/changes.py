@@ -1,0 +1,255 @@
+"""What an operator may change in the book. Each function returns the new book, or refuses."""
+
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.ids import Bucket, encode_bucket, type_prefix
+from dynamo.core.quorum import Conflicts
+from dynamo.core.regions.book import (
+    ADDRESSES_MAX,
+    EACH,
+    REGIONS_MAX,
+    SHARES_MAX,
+    Book,
+    Card,
+    Name,
+    Region,
+    RegionId,
+    Share,
+    Stage,
+    State,
+)
+from dynamo.errors import BadRequest
+
+_POLICIES: Final = {
+    Conflicts.SIBLINGS: "allow_mult",
+    Conflicts.LATEST: "neither allow_mult nor last_write_wins",
+    Conflicts.LAST_WRITE_WINS: "last_write_wins",
+}
+
+
+class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks for the card of this region, and names the region if it has no name yet.
+
+    Attributes:
+        name: of the region.
+        addresses: for the card, if other regions cannot dial those that the nodes advertise.
+    """
+
+    name: Name
+    addresses: Annotated[list[str], msgspec.Meta(max_length=ADDRESSES_MAX)] = []
+
+
+class Turn(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Pauses, resumes or removes another region."""
+
+    region: Name
+    state: Literal["linked", "paused", "removed"]
+
+
+class Awaited(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Waits until another region has all that was acknowledged here."""
+
+    region: Name
+    timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
+
+
+class Sharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Shares a bucket type, or one of its buckets.
+
+    Attributes:
+        bucket_type: "default" for buckets without a type.
+        bucket: "" for all buckets of the type.
+        among: the names of its regions, with this one; empty to end the share.
+        claims: the region that decides claims, or "each"; "" if none may.
+    """
+
+    bucket_type: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
+    bucket: str = ""
+    among: Annotated[list[Name], msgspec.Meta(max_length=REGIONS_MAX)] = []
+    claims: Annotated[str, msgspec.Meta(max_length=64)] = ""
+
+    @property
+    def names(self) -> Bucket:
+        """What is shared. A bucket without a name stands for its type."""
+        return Bucket(self.bucket_type.encode(), self.bucket.encode())
+
+    @property
+    def prefix(self) -> bytes:
+        """Of the encoded keys."""
+        return prefix_of(self.names)
+
+
+def prefix_of(bucket: Bucket) -> bytes:
+    """The prefix of the encoded keys of a bucket, or of a type if the bucket has no name."""
+    return encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)
+
+
+def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
+    """The conflict policy and the data type."""
+    return properties.conflicts, str(properties.everything.get("datatype") or "")
+
+
+def with_name(book: Book, name: str, identity: RegionId) -> Book:
+    """Name this region."""
+    if name == EACH:
+        raise BadRequest(f'"{EACH}" is no name for a region')
+    if book.me and book.name != name:
+        raise BadRequest(f"this cluster is the region {book.name}, and cannot be renamed")
+    return book if book.me else replace(book, me=identity, name=name)
+
+
+def with_card(book: Book, card: Card, partitions: int, *, has_tls: bool) -> Book:
+    """Add a region, or replace its card."""
+    if not book.me:
+        raise BadRequest("this cluster is no region yet: run `dynamo region card NAME` first")
+    if card.identity == book.me:
+        raise BadRequest(f"this is the card of {book.name} itself: add it in the other regions")
+    known = book.regions.get(card.identity)
+    if known and known.is_removed:
+        raise BadRequest(
+            f"{card.name} was removed for good, and may hold deleted values: export what only it"
+            " has, and let it join as a new cluster with empty data directories"
+        )
+    if card.name == EACH or book.named(card.name) not in (None, card.identity):
+        raise BadRequest(f"another region is called {card.name}: remove it, or choose a new name")
+    if card.partitions != partitions:
+        raise BadRequest(
+            f"{card.name} has {card.partitions} partitions and {book.name} has {partitions}:"
+            " [cluster] partitions must be equal in all regions"
+        )
+    if has_tls != bool(card.authority):
+        without = card.name if has_tls else book.name
+        raise BadRequest(f"{without} has no certificates: set [node] certs_dir in both regions")
+    if not card.addresses:
+        raise BadRequest(f"the card of {card.name} has no address")
+    if known:
+        is_same = known.card == card
+        return (
+            book
+            if is_same
+            else book.with_region(replace(known, card=card, version=known.version + 1))
+        )
+    if sum(not one.is_removed for one in book.regions.values()) + 1 >= REGIONS_MAX:
+        raise BadRequest(f"there are {REGIONS_MAX} regions already, the most allowed")
+    return book.with_region(Region(card))
+
+
+def other_region(book: Book, name: str) -> RegionId:
+    """The identity of another region that is not removed."""
+    identity = book.named(name)
+    if identity is None:
+        if any(one.card.name == name for one in book.regions.values()):
+            raise BadRequest(f"{name} was removed for good")
+        raise BadRequest(f"there is no region {name} here: `dynamo region add` adds its card")
+    if identity == book.me:
+        raise BadRequest(f"{name} is this region: name another one, or ask a node there")
+    return identity
+
+
+def with_state(book: Book, name: str, state: State) -> Book:
+    """Pause, resume or remove a region."""
+    region = book.regions[other_region(book, name)]
+    if state == "removed":
+        bare = replace(region.card, addresses=(), authority="")
+        return book.with_region(
+            replace(region, card=bare, version=region.version + 1, is_removed=True)
+        )
+    return book.with_region(replace(region, turns=region.turns + (region.state != state)))
+
+
+def without_share(book: Book, asked: Sharing) -> Book:
+    """End a share. What has crossed stays where it is."""
+    share = book.entries.get(asked.prefix.hex())
+    if share is None or share.stage is Stage.ENDED:
+        raise BadRequest("that is not shared: `dynamo region status` lists the shares")
+    return book.with_share(replace(share, stage=Stage.ENDED))
+
+
+def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -> Share:
+    """The share that is asked for, as far as this region can tell."""
+    if book.name not in asked.among or len(set(asked.among)) < 2:
+        raise BadRequest(f"a share is among this region ({book.name or 'unnamed'}) and others")
+    among = {
+        name: book.me if name == book.name else other_region(book, name) for name in asked.among
+    }
+    if asked.claims not in ("", EACH, *among):
+        raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
+    conflicts, datatype = fixed_in(properties)
+    before = book.entries.get(asked.prefix.hex())
+    version = before.version + 1 if before else 1
+    share = Share(
+        prefix=asked.prefix,
+        origin=origin,
+        among=tuple(sorted(among.values())),
+        conflicts=conflicts,
+        datatype=datatype,
+        claims=among.get(asked.claims, asked.claims),
+        since=version,
+        version=version,
+    )
+    if before and before.stage is not Stage.ENDED:
+        return replace(share, origin=before.origin, stage=before.stage, since=before.since)
+    for other in book.shares.values():
+        if other.prefix.startswith(share.prefix) or share.prefix.startswith(other.prefix):
+            raise BadRequest(f"{other} is shared already, and a bucket belongs to one share")
+    if len(book.shares) >= SHARES_MAX:
+        raise BadRequest(f"there are {SHARES_MAX} shares already: share a bucket type instead")
+    return share
+
+
+def with_share(
+    book: Book, share: Share, theirs: Mapping[RegionId, Share], *, is_empty: bool
+) -> Book:
+    """Begin or change a share.
+
+    Args:
+        book: the book.
+        share: from `drafted`.
+        theirs: what its other regions share with this one under its prefix.
+        is_empty: whether no node of this region holds anything of it.
+    """
+    before = book.shares.get(share.origin)
+    if before is None and theirs:
+        first, founded = min(theirs.items())
+        if not is_empty:
+            name = book.name_of(first)
+            raise BadRequest(
+                f"{share} is not empty in {book.name}, and {name} has shared it first. Only the"
+                f" first region may have data: run `dynamo region unshare` in {name} and begin"
+                " here, or delete its keys here and wait until they are collected"
+            )
+        share = replace(share, origin=founded.origin, stage=Stage.JOINING)
+    for region, other in theirs.items():
+        if conflict := _conflict(book, share, before, region, other):
+            raise BadRequest(f"{share} cannot be shared: {conflict}")
+    if before and (before.among, before.claims) == (share.among, share.claims):
+        return book
+    return book.with_share(share)
+
+
+def _conflict(
+    book: Book, share: Share, before: Share | None, region: RegionId, other: Share
+) -> str:
+    name = book.name_of(region)
+    is_back = before is not None and region not in before.among and other.stage != Stage.JOINING
+    if other.origin != share.origin or is_back:
+        return (
+            f"{name} has a copy of its own, which may hold deleted values. Run `dynamo region"
+            f" unshare` in {name} and empty it there; then share it here first"
+        )
+    if other.conflicts != share.conflicts:
+        here, there = _POLICIES[share.conflicts], _POLICIES[other.conflicts]
+        return f"it has {here} here, and {there} in {name}"
+    if other.datatype != share.datatype:
+        here, there = share.datatype or "none", other.datatype or "none"
+        return f"its data type is {here} here, and {there!s:.40} in {name}"
+    # A region takes over last, so two never think that they alone decide.
+    if other.claims != share.claims and (before is None or share.claims == book.me):
+        claims = book.name_of(other.claims) or "nobody"
+        return f"in {name}, its claims are decided by {claims:.64}; say the same, or begin there"
+    return ""

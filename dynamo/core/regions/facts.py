@@ -1,0 +1,160 @@
+"""The facts about regions: the book, the marks, and each node's inner actors.
+
+A *mark* is a number that a region raises while dead keys are collected, and that the others
+remember. A region whose disks show a lower one is back from the past (`node/regions/marks.py`).
+
+An *inner* actor was drawn after all nodes had stopped talking to a paused region, so that region
+has none of its values (`node/regions/pauses.py`).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+import msgspec
+
+from dynamo.core.cluster.facts import REGIONS, Fact, newer
+from dynamo.core.datatypes.updates import SETTLED_MS
+from dynamo.core.ids import Actor, NodeId
+from dynamo.core.regions.book import EACH, NAME, Book, RegionId, decode_as, join_books, united
+from dynamo.errors import BadRequest, NotReady
+
+MARKS: Final = REGIONS + b"marks"
+INNER: Final = REGIONS + b"inner/"
+
+INNER_MAX: Final = 256
+"""Actors that a node remembers of one pause. The keys of earlier ones wait for its end."""
+
+_TOUCH_ACTORS: Final = 2**36
+"""The actor of a touch is that of its process plus the number of a write (`core/touches.py`)."""
+
+
+class Marks(msgspec.Struct, frozen=True):
+    """The marks that a region knows.
+
+    Attributes:
+        own: the highest that it has begun to store.
+        stored: by region, the highest that all of its nodes have stored.
+    """
+
+    own: int = 0
+    stored: dict[RegionId, int] = {}
+
+    def to_fact(self) -> Fact:
+        """The marks for gossip."""
+        return Fact(MARKS, b"", msgspec.msgpack.encode(self, order="deterministic"))
+
+
+class Inner(msgspec.Struct, frozen=True):
+    """The inner actors of a node.
+
+    Attributes:
+        version: rises with every change.
+        actors: oldest first, each with the *seals* under which it was drawn: for each paused share,
+            a hash of the books of its linked regions.
+    """
+
+    version: int = 0
+    actors: tuple[tuple[Actor, tuple[bytes, ...]], ...] = ()
+
+    def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "Inner":
+        """With a further actor, and without those whose seals are broken."""
+        kept = [one for one in self.actors if set(one[1]) & set(seals)]
+        return Inner(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
+
+    def to_fact(self, node: NodeId) -> Fact:
+        """The actors for gossip."""
+        return Fact(INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self))
+
+
+def are_inner(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
+    """Whether each of these actors is an inner one, or makes the touches of one."""
+    numbers = [int.from_bytes(one) for one in inner]
+    return all(
+        any((number - one) % 2**64 < _TOUCH_ACTORS for one in numbers)
+        for number in map(int.from_bytes, actors)
+    )
+
+
+def join_region_facts(one: Fact, other: Fact) -> Fact:
+    """The join of two facts of one name.
+
+    Raises:
+        CodecError: one is malformed.
+    """
+    if one.name == NAME:
+        return join_books(decode_as(one.body, Book), decode_as(other.body, Book)).to_fact()
+    if one.name == MARKS:
+        ours, theirs = decode_as(one.body, Marks), decode_as(other.body, Marks)
+        return Marks(max(ours.own, theirs.own), united(ours.stored, theirs.stored, max)).to_fact()
+    return newer(one, other)
+
+
+class RegionFacts:
+    """What these facts say, and what follows for requests. Keys are encoded.
+
+    Attributes:
+        received_ms: this region has all that another has acknowledged before this instant.
+    """
+
+    def __init__(self) -> None:
+        self.book = Book()
+        self.marks = Marks()
+        self.received_ms: dict[RegionId, int] = {}
+        self._inner: dict[str, Inner] = {}
+
+    @property
+    def inner(self) -> Mapping[str, Inner]:
+        """By node."""
+        return self._inner
+
+    def apply(self, fact: Fact) -> None:
+        """Take up a fact that is joined already.
+
+        Raises:
+            CodecError: it is malformed.
+        """
+        if fact.name == NAME:
+            self.book = decode_as(fact.body, Book)
+        elif fact.name == MARKS:
+            self.marks = decode_as(fact.body, Marks)
+        elif fact.name.startswith(INNER):
+            node = fact.name.removeprefix(INNER).decode(errors="replace")
+            self._inner[node] = decode_as(fact.body, Inner)
+
+    def check_serves(self, key: bytes) -> None:
+        """Check that clients may use a key or bucket.
+
+        Raises:
+            NotReady: this region is still being filled with it.
+        """
+        if key.startswith(self.book.closed):
+            raise NotReady(
+                f"{self.book.name} is still being filled with {self.book.share_of(key)}:"
+                " `dynamo region status` shows the progress"
+            )
+
+    def check_claims(self, key: bytes) -> None:
+        """Check that this region may decide an operation with one winner.
+
+        Raises:
+            BadRequest: the share of the key says otherwise.
+        """
+        book, share = self.book, self.book.share_of(key)
+        if share is not None and share.claims not in (EACH, book.me):
+            where = f"send it to {book.name_of(share.claims)}, or " if share.claims else ""
+            raise BadRequest(
+                f"this has one winner, and {book.name} does not decide that for {share}: {where}see"
+                " `dynamo region share --claims`"
+            )
+
+    def settled_ms(self, key: bytes, at_ms: int) -> int:
+        """The latest instant up to `at_ms` that no other region can have extended unseen."""
+        book = self.book
+        if not book.prefixes or (share := book.share_of(key)) is None:
+            return at_ms
+        received = (self.received_ms.get(region, 0) - SETTLED_MS for region in book.others(share))
+        return max(min([at_ms, *received]), 0)
+
+    def sealed_by(self, seal: bytes) -> list[bytes]:
+        """The inner actors that nodes of this region have drawn under a seal."""
+        return [a for one in self._inner.values() for a, seals in one.actors if seal in seals]

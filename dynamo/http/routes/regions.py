@@ -1,0 +1,44 @@
+"""Routes for regions."""
+
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final
+
+from dynamo.core.users.permissions import Permission
+from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, answer, in_json, json_of
+from dynamo.http.routes.route import Route, reported
+
+_POSTS: Final = {
+    "card": ("makeCard", "Naming", "Make the card of this region; the first call names it."),
+    "add": ("addRegion", "Card", "Link with the region of a card; or take its new addresses."),
+    "turn": ("turnRegion", "Turn", "Pause, resume or remove another region."),
+    "share": ("shareBucket", "Sharing", "Share a bucket or bucket type; or change or end that."),
+    "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
+}
+"""By the end of its path and the name of its handler: the operation, its body, and what it does."""
+
+
+def routes() -> Iterator[Route]:
+    """The routes."""
+    yield Route(
+        "GET",
+        "/admin/regions",
+        lambda on: on.regions.status,
+        "readRegions",
+        "Read how far the other regions are behind, and what is shared with them.",
+        reported("Regions"),
+        needs=(Permission.OBSERVE,),
+    )
+    too_low = answer("The level is below 3.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
+    for end, (name, body, description) in _POSTS.items():
+        done = in_json("It is done.", "Card" if end == "card" else "Regions")
+        yield Route(
+            "POST",
+            f"/admin/regions/{end}",
+            attrgetter(f"regions.{end}"),
+            name,
+            description,
+            {**WITH_BODY, "200": done, "409": too_low},
+            needs=(Permission.OPERATE if end == "wait" else Permission.ADMIN,),
+            body={"required": True, "content": json_of(body)},
+        )

@@ -1,0 +1,164 @@
+"""Several local clusters that are linked as regions, for `dynamo up --regions` and the lab.
+
+Each has a directory of its name, and ports `PORTS_APART` above those of the one before. Behind its
+ports for peers are those for other regions, and then those of the `Distance` before them.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from itertools import permutations
+from pathlib import Path
+from typing import Final
+
+from dynamo.client.client import Client
+from dynamo.config import NodeConfig
+from dynamo.core.ids import Address
+from dynamo.core.regions.book import ADDRESSES_MAX
+from dynamo.errors import StartupError
+from dynamo.local.cluster import LocalCluster
+from dynamo.local.node_process import NodeProcess
+from dynamo.net.ports import Port
+from dynamo.process.private_files import DIRECTORY_MODE
+
+NODES_MAX: Final = ADDRESSES_MAX
+PORTS_APART: Final = 25
+
+NODES_DEFAULT: Final = 3
+
+ASK_S_MAX: Final = 30.0
+
+_PIECE_BYTES: Final = 256 * 1024
+_PIECES_MAX: Final = 256
+
+
+class Distance:
+    """Passes connections on, and delays their bytes in each direction.
+
+    Attributes:
+        is_open: while it is not set, nothing passes, as on a link that is cut.
+    """
+
+    def __init__(self, delay_s: float) -> None:
+        self.is_open = asyncio.Event()
+        self.is_open.set()
+        self._delay_s = delay_s
+        self._passing: set[asyncio.Task[object]] = set()
+
+    @asynccontextmanager
+    async def before(self, target: Address, port: int) -> AsyncIterator[Address]:
+        """Listen on another port of a target's host. Raises `StartupError` if it is in use."""
+        address = Address(target.host, port)
+        try:
+            server = await asyncio.start_server(lambda *ends: self._pass(target, *ends), *address)
+        except OSError as error:
+            raise Port(address, "the delay", "[node] rpc_host", "--base-port").explain(
+                error
+            ) from error
+        try:
+            yield address
+        finally:
+            server.close()
+            for task in self._passing:
+                task.cancel()
+            await asyncio.gather(*self._passing, return_exceptions=True)
+
+    async def _pass(
+        self, target: Address, near: asyncio.StreamReader, back: asyncio.StreamWriter
+    ) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._passing.add(task)
+        task.add_done_callback(self._passing.discard)
+        async with AsyncExitStack() as closing:
+            closing.callback(back.close)
+            closing.enter_context(suppress(OSError, ExceptionGroup, asyncio.CancelledError))
+            far, onward = await asyncio.open_connection(*target)
+            closing.callback(onward.close)
+            async with asyncio.TaskGroup() as both:
+                for reader, writer in ((near, onward), (far, back)):
+                    pieces = asyncio.Queue[tuple[float, bytes]](_PIECES_MAX)
+                    both.create_task(self._read(reader, pieces))
+                    both.create_task(self._write(pieces, writer))
+
+    async def _read(
+        self, reader: asyncio.StreamReader, pieces: asyncio.Queue[tuple[float, bytes]]
+    ) -> None:
+        piece = b"?"
+        while piece:
+            piece = await reader.read(_PIECE_BYTES)
+            await pieces.put((asyncio.get_running_loop().time() + self._delay_s, piece))
+
+    async def _write(
+        self, pieces: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter
+    ) -> None:
+        while True:
+            due_s, piece = await pieces.get()
+            await asyncio.sleep(due_s - asyncio.get_running_loop().time())
+            await self.is_open.wait()
+            if not piece:
+                raise ConnectionResetError
+            writer.write(piece)
+            await writer.drain()
+
+
+def with_link_port(config: NodeConfig) -> NodeConfig:
+    """The settings of a local node that listens for other regions."""
+    return replace(config, link_port=config.rpc_port + NODES_MAX)
+
+
+def first_of(cluster: LocalCluster) -> NodeProcess:
+    """The node that operators ask."""
+    return next(iter(cluster.nodes.values()))
+
+
+def admin_of(cluster: LocalCluster) -> Client:
+    """A client that may change the regions of a running cluster."""
+    return first_of(cluster).client(ASK_S_MAX, as_admin=True)
+
+
+def _make(data_dir: Path) -> None:
+    try:
+        data_dir.mkdir(DIRECTORY_MODE, exist_ok=True)
+    except OSError as error:
+        raise StartupError(f"cannot use {data_dir}: {error.strerror}") from error
+
+
+@asynccontextmanager
+async def local_regions(
+    data_dir: Path,
+    names: Sequence[str],
+    base_port: int,
+    cluster: Callable[..., LocalCluster],
+    distance: Distance,
+) -> AsyncIterator[dict[str, LocalCluster]]:
+    """Start and link regions, and stop them at the end. They share what they have shared before.
+
+    `cluster` is `LocalCluster`, with all arguments but the directory, `base_port` and `adjust`.
+
+    Raises:
+        DynamoError: a cluster does not start, or refuses the card of another.
+    """
+    _make(data_dir)
+    async with AsyncExitStack() as running:
+        regions, cards = {}, {}
+        for place, name in enumerate(names):
+            port = base_port + place * PORTS_APART
+            one = cluster(data_dir / name, base_port=port, adjust=with_link_port)
+            regions[name] = await running.enter_async_context(one)
+            addresses = []
+            for node in one.nodes.values():
+                far_port = node.config.link_port + NODES_MAX
+                far = distance.before(node.config.link_address, far_port)
+                addresses.append(str(await running.enter_async_context(far)))
+            async with admin_of(one) as client:
+                cards[name] = await client.regions.card(name, addresses)
+        for name, other in permutations(names, 2):
+            async with admin_of(regions[name]) as client:
+                removed = {
+                    r.name for r in (await client.regions.status()).regions if r.state == "removed"
+                }
+                if other not in removed:
+                    await client.regions.add(cards[other])
+        yield regions

@@ -1,0 +1,1 @@
+"""The link to other regions, and what crosses it (`docs/design/regions.md`)."""

@@ -1,0 +1,198 @@
+"""Answers other regions, on behalf of all nodes of this one.
+
+Every request that names a key or asks for a digest passes `Book.may_cross` first.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from dynamo.core.codec import decode_context, encode_siblings
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import RegionId
+from dynamo.core.session_tokens import Mark
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.calls import call
+from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
+from dynamo.node.regions.channels import Channels
+from dynamo.node.regions.comparing import LISTED_MAX, owner_of, tree_of
+from dynamo.node.regions.receiving import receive
+from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.requests.reads.searching import Searching
+from dynamo.node.sync.comparison import NODES_MAX, partitions_of
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages import regions as messages
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.replicas import Held
+from dynamo.rpc.messages.sync import DigestsHeld
+
+FRESH_S: Final = 1.0
+"""How long it counts what the nodes have said of their outboxes."""
+
+
+class RegionAnswers(Part):
+    """The answers to other regions. As a `Part`, it answers what contacts pass on to this node."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        channels: Channels,
+        relay: Relay,
+        searching: Searching,
+        tasks: Tasks,
+    ) -> None:
+        self._around = around
+        self._view = around.view
+        self._channels = channels
+        self._relay = relay
+        self._searching = searching
+        self._tasks = tasks
+        self._delivered_ms: dict[str, int] = {}
+        self._asked_s: dict[str, float] = {}
+
+    def handlers(self) -> Handlers:
+        return {
+            messages.RegionTrees: answered_by(self._trees),
+            messages.RegionDigests: answered_by(self._digests),
+        }
+
+    def for_regions(self) -> Handlers:
+        """All that another region may ask. `Asked.node` is its identity."""
+        relay, later, crossing = self._relay, self._later, self._crossing
+        return {
+            messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
+            messages.RegionShares: lambda _, asked: asked.respond(
+                self._shares(RegionId(asked.node))
+            ),
+            messages.RegionOwners: answered_by(self._owners),
+            messages.RegionRound: later(self._round),
+            messages.RegionInner: answered_by(
+                lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
+            ),
+            messages.RegionPut: crossing(lambda page, asked: receive(self._around, page, asked)),
+            messages.RegionTrees: crossing(later(self._passed_on)),
+            messages.RegionDigests: crossing(later(self._passed_on)),
+            messages.RegionSearch: crossing(later(self._search)),
+            messages.RegionFlush: crossing(self._flush),
+            messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
+            messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
+        }
+
+    def _crossing(self, handler: Handler) -> Handler:
+        """Guards a handler. The book may change until it answers, so it is asked then too."""
+
+        def guarded(request: Any, asked: Asked) -> None:  # noqa: ANN401  any that has an origin
+            origin, region = request.origin, RegionId(asked.node)
+            keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
+
+            def respond(reply: Reply | DynamoError) -> None:
+                may_cross = self._around.book.may_cross(origin, region, ())
+                asked.respond(reply if may_cross else self._not_shared())
+
+            if not self._around.book.may_cross(origin, region, keys):
+                raise self._not_shared()
+            handler(request, asked._replace(respond=respond))
+
+        return guarded
+
+    def _not_shared(self) -> NotReady:
+        return NotReady(f"{self._around.book.name} does not share that with this region now")
+
+    def _later(self, answer: Callable[[Any, Asked], Awaitable[Reply]]) -> Handler:
+        async def respond(request: object, asked: Asked) -> None:
+            reply: Reply | DynamoError = OutcomeUnknown(f"{self._view.me} has failed or stopped")
+            try:
+                reply = await answer(request, asked)
+            except DynamoError as error:
+                reply = error
+            finally:
+                asked.respond(reply)
+
+        return lambda request, asked: self._tasks.spawn(respond(request, asked), "for a region")
+
+    # -- how this region stands ------------------------------------------------------------------
+
+    def _pong(self, region: RegionId) -> messages.Pong:
+        around, book = self._around, self._around.book
+        shares = [share for share in book.shares.values() if region in share.among]
+        if shares and around.clock_s() >= self._asked_s.get(region, 0.0):
+            self._asked_s[region] = around.clock_s() + around.call_timeout_s
+            self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
+        return messages.Pong(
+            [share.origin for share in shares],
+            [around.terms(share) for share in shares],
+            self._delivered_ms.get(region, 0),
+            self._view.regions.marks.stored.get(book.me, 0),
+            2 * len(self._view.reachable) <= len(self._view.peers()),
+        )
+
+    async def _ask_outboxes(self, region: RegionId) -> None:
+        began_s = self._around.clock_s()
+        try:
+            delivered = await self._around.ask_all(messages.ReadDelivered(region))
+        except NotReady:
+            return
+        self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
+        self._asked_s[region] = began_s + FRESH_S
+
+    def _shares(self, region: RegionId) -> messages.SharesHeld:
+        shares = (one for one in self._around.book.shares.values() if region in one.among)
+        return messages.SharesHeld([*map(msgspec.msgpack.encode, shares)], [*self._around.gone])
+
+    def _owners(self, _request: messages.RegionOwners) -> messages.Owners:
+        view = self._view
+        owners = [owner_of(view, partition) for partition in range(view.ring.partitions)]
+        places = {node: place for place, node in enumerate(sorted({*filter(None, owners)}))}
+        return messages.Owners([*places], [places[node] if node else -1 for node in owners])
+
+    async def _round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
+        if self._around.book.shared_with(request.origin, RegionId(asked.node)) is None:
+            raise self._not_shared()
+        self._relay.is_asked = True
+        return await self._relay.round(request.origin)
+
+    def _flush(self, request: messages.RegionFlush, asked: Asked) -> None:
+        flushing = self._channels.of(request.origin, asked.node).flushing
+        asked.respond(messages.Flushed(flushing.has_flushed_for(request.ticket)))
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    async def _search(self, request: messages.RegionSearch, asked: Asked) -> Held:
+        mark = Mark(decode_context(request.context), request.primaries)
+        return Held(
+            encode_siblings(await self._searching.here(request.key, mark, asked.deadline_s))
+        )
+
+    async def _passed_on(
+        self, request: messages.RegionTrees | messages.RegionDigests, asked: Asked
+    ) -> DigestsHeld:
+        if request.node not in self._view.reachable:
+            raise NotReady(f"that node of {self._around.book.name} cannot be reached")
+        around = self._around
+        return await call(around.send, NodeId(request.node), request, around.call_timeout_s)
+
+    def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
+        if len(asked) > most:
+            raise BadRequest(f"at most {most} digests at once, got {len(asked)}")
+        if origin not in self._around.book.shares:
+            raise self._not_shared()
+        return self._around.book.shares[origin].prefix
+
+    def _trees(self, request: messages.RegionTrees) -> DigestsHeld:
+        prefix, in_all = (
+            self._prefix(request.origin, request.nodes, NODES_MAX),
+            self._view.ring.partitions,
+        )
+        if len(request.partitions) != in_all // 8:
+            raise BadRequest(f"not a bit for each of {in_all} partitions")
+        tree = tree_of(self._around.stores.trees, partitions_of(request.partitions), prefix, in_all)
+        if not all(0 < node < tree.nodes for node in request.nodes):
+            raise BadRequest(f"the tree has {tree.nodes} nodes")
+        return DigestsHeld([tree.digest(node) for node in request.nodes])
+
+    def _digests(self, request: messages.RegionDigests) -> DigestsHeld:
+        self._prefix(request.origin, request.keys, LISTED_MAX)
+        index = self._around.stores.trees.index
+        return DigestsHeld([index.digest(key) or 0 for key in request.keys])

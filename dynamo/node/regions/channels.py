@@ -1,0 +1,120 @@
+"""A channel for each share and other region: its outbox, its comparisons and its flushes."""
+
+import math
+import random
+from collections.abc import Collection, Iterator
+
+from dynamo.core.regions.book import RegionId, Share
+from dynamo.errors import NotReady
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.regions.comparing import Comparing
+from dynamo.node.regions.flushing import Flushing
+from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
+
+_TASKS_MAX = 100
+
+
+class Channel:
+    """All that sends one share to one region.
+
+    Attributes:
+        number: tells it from earlier ones, also of other processes.
+    """
+
+    def __init__(
+        self, around: Surroundings, share: Share, region: RegionId, rng: random.Random
+    ) -> None:
+        self.number = rng.getrandbits(63)
+        self.tasks = Tasks(tasks_max=_TASKS_MAX)
+        self.outbox = Outbox(around, share.origin, region, self.tasks)
+        self.comparing = Comparing(around, share, region, self.outbox, rng)
+        self.flushing = Flushing(around, share.origin, region, self.outbox)
+        self.tasks.repeat(self.outbox.step, "outbox for a region")
+        self.tasks.repeat(self.comparing.step, "comparing with a region")
+        self.tasks.repeat(self.flushing.step, "flushing to a region")
+
+
+class Channels(Part):
+    """The channels of this node, which follow the book."""
+
+    def __init__(self, around: Surroundings, rng: random.Random, *, keys_max: int) -> None:
+        """`keys_max` is for the queues to one region together."""
+        self._around = around
+        self._rng = rng
+        self._keys_max = keys_max
+        self._channels: dict[tuple[bytes, RegionId], Channel] = {}
+        self._outboxes: list[tuple[bytes, Outbox]] = []
+
+    def handlers(self) -> Handlers:
+        return {
+            ReadPasses: answered_by(self._passes),
+            ReadDelivered: answered_by(lambda asked: Delivered(self._delivered_ms(asked.region))),
+        }
+
+    def __iter__(self) -> Iterator[Channel]:
+        return iter(self._channels.values())
+
+    def follow_book(self) -> list[Tasks]:
+        """Open the channels that the book has. Returns the tasks of those that it has no more."""
+        book, before = self._around.book, self._channels
+        self._channels = {
+            (origin, region): before.pop((origin, region))
+            if (origin, region) in before
+            else Channel(self._around, share, region, self._rng)
+            for origin, share in book.shares.items()
+            for region in book.others(share)
+        }
+        self._outboxes = []
+        for (origin, region), channel in self._channels.items():
+            channel.outbox.keys_max = max(self._keys_max // len(self.to(region)), 1)
+            self._outboxes.append((book.shares[origin].prefix, channel.outbox))
+        return [channel.tasks for channel in before.values()]
+
+    def of(self, origin: bytes, region: str) -> Channel:
+        """The channel of a share to a region.
+
+        Raises:
+            NotReady: there is none.
+        """
+        channel = self._channels.get((origin, RegionId(region)))
+        if channel is None:
+            raise NotReady(f"{self._around.view.me} has not heard of that share")
+        return channel
+
+    def to(self, region: str) -> list[Channel]:
+        """The channels of all shares to a region."""
+        return [channel for (_, other), channel in self._channels.items() if other == region]
+
+    def note(self, keys: Collection[bytes]) -> None:
+        """This node has coordinated writes of these encoded keys, on its own copies."""
+        for prefix, outbox in self._outboxes:
+            for key in keys:
+                if key.startswith(prefix):
+                    outbox.note(key)
+
+    def note_detached(self, key: bytes) -> None:
+        """It coordinates a write of a key without a copy of its own, so it cannot send that."""
+        now_s = self._around.clock_s()
+        for prefix, outbox in self._outboxes:
+            if key.startswith(prefix):
+                outbox.doubt(now_s, now_s + self._around.stragglers_s_max)
+
+    def lag_s(self, region: str) -> float:
+        """See `Outbox.lag_s`."""
+        return max((channel.outbox.lag_s for channel in self.to(region)), default=0.0)
+
+    def _delivered_ms(self, region: str) -> int:
+        lag_s = self.lag_s(region)
+        if lag_s == math.inf or not self.to(region):
+            return 0
+        return self._around.cluster_ms() - math.ceil(1000 * lag_s)
+
+    def _passes(self, request: ReadPasses) -> Passes:
+        channel = self.of(request.origin, request.region)
+        comparing = channel.comparing
+        comparing.want(request.wanted)
+        has_hints = not self._around.stores.hints.is_empty
+        return Passes(channel.number, comparing.begun, comparing.done, has_hints)

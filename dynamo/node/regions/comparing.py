@@ -1,0 +1,216 @@
+"""Compares what this node holds of a share with another region, and sends what differs.
+
+This is the guarantee: it mends crashes, overflows and outages, fills a new region, and carries
+states around a cut link. A node only sends. What it lacks comes by the other side's comparisons.
+
+A share has hash trees of its own, so a digest says nothing of resident keys. Below the tree nodes
+that differ, this node lists its own keys of the share, and asks for their digests there.
+"""
+
+import asyncio
+import random
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Final
+
+from dynamo.core.ids import NodeId
+from dynamo.core.merkle import Descent, SharedTree, leaves_of
+from dynamo.core.quorum import N_MAX
+from dynamo.core.regions.book import RegionId, Share
+from dynamo.errors import DynamoError, NotReady, ProtocolError
+from dynamo.node.calls import committed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.sync.comparison import KEYS_PAGE_BYTES_MAX, NODES_MAX, bits_of
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
+from dynamo.rpc.messages.replicas import KEYS_MAX
+from dynamo.storage.trees import Trees
+
+INTERVAL_S: Final = 10.0
+RETRY_S: Final = 1.0
+
+LISTED_MAX: Final = 1024
+"""Keys whose digests are asked for at once."""
+
+
+def owner_of(view: ClusterView, partition: int) -> NodeId | None:
+    """The first replica of a partition that can be reached."""
+    return next((n for n in view.placement.replicas[partition] if n in view.reachable), None)
+
+
+def tree_of(trees: Trees, partitions: Sequence[int], prefix: bytes, in_all: int) -> SharedTree:
+    """The trees of a share in some partitions, as one.
+
+    Raises:
+        NotReady: one is not loaded.
+    """
+    if any(trees.trees_of(partition) is None for partition in partitions):
+        raise NotReady("the hash trees are being loaded")
+    return SharedTree(trees.of_share(partitions, prefix), leaves_of(in_all))
+
+
+class Comparing:
+    """The comparisons of one share with one region.
+
+    At an interval, this node compares the partitions that it owns. A *pass* also compares all
+    others that it holds, and is made when a flush wants one (`flushing.py`).
+
+    Attributes:
+        begun: the number of passes that were begun.
+        done: the number of the last pass that left nothing out.
+        compared_s: when the last comparison began that left nothing out.
+    """
+
+    def __init__(
+        self,
+        around: Surroundings,
+        share: Share,
+        region: RegionId,
+        outbox: Outbox,
+        rng: random.Random,
+    ) -> None:
+        self.begun = self.done = 0
+        self.compared_s: float | None = None
+        self._around = around
+        self._origin, self._prefix = share.origin, share.prefix
+        self._region = region
+        self._outbox = outbox
+        self._rng = rng
+        self._wanted = 0
+        self._wake = asyncio.Event()
+
+    def want(self, number: int) -> None:
+        """Make passes until `done` has reached this number."""
+        if min(number, self.begun + 1) > max(self._wanted, self.done):
+            self._wanted = min(number, self.begun + 1)
+            self._wake.set()
+
+    async def step(self) -> None:
+        """Compare, and pause."""
+        self._wake.clear()
+        if not self._around.is_open(self._origin, self._region):
+            await asyncio.sleep(RETRY_S)
+        elif await self._compare(is_pass=self._wanted > self.done):
+            await woken(self._wake, INTERVAL_S)
+        else:
+            await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
+
+    async def _compare(self, *, is_pass: bool) -> bool:
+        """Returns whether the region has all now that this node held in the partitions compared."""
+        around, view, began_s = self._around, self._around.view, self._around.clock_s()
+        self.begun += is_pass
+        held = sorted(view.ring.served(view.me, N_MAX))
+        owned = {partition for partition in held if owner_of(view, partition) == view.me}
+        # The own ones first: the other replicas do the same, and then little is left to send.
+        stages = [sorted(owned), [one for one in held if is_pass and one not in owned]]
+        is_whole = around.stores.refill.is_over
+        try:
+            await committed(around.stores.trees.barrier)  # the index has only what is durable
+            for partitions in filter(None, stages):
+                for node, those in (await self._by_owner(partitions)).items():
+                    is_whole &= await self._compare_with(node, those)
+        except DynamoError:
+            return False
+        if is_whole:
+            self.compared_s = began_s
+            self.done = self.begun if is_pass else self.done
+        return is_whole
+
+    async def _by_owner(self, partitions: Iterable[int]) -> dict[str, list[int]]:
+        """Partitions by their owners in the other region; "" for those without one."""
+        owners = await self._around.link.call(self._region, RegionOwners())
+        names = dict(enumerate(owners.nodes))
+        if len(owners.places) != self._around.view.ring.partitions:
+            raise ProtocolError("not an owner for each partition")
+        found = defaultdict[str, list[int]](list)
+        for partition in partitions:
+            found[names.get(owners.places[partition], "")].append(partition)
+        return found
+
+    async def _compare_with(self, node: str, partitions: list[int]) -> bool:
+        is_whole = True
+        try:
+            async for listed in self._listed(partitions, await self._differing(node, partitions)):
+                keys = list(listed)
+                theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
+                lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
+                is_whole &= await self._send(lacking)
+        except DynamoError:  # the other nodes there may answer
+            return False
+        return is_whole
+
+    def _tree(self, partitions: Sequence[int]) -> SharedTree:
+        around = self._around
+        return tree_of(around.stores.trees, partitions, self._prefix, around.view.ring.partitions)
+
+    async def _differing(self, node: str, partitions: list[int]) -> list[int]:
+        """The tree nodes below which a key differs; none is left out."""
+        nodes, bits = (
+            self._tree(partitions).nodes,
+            bits_of(partitions, self._around.view.ring.partitions),
+        )
+        descent = Descent(nodes, breadth_max=nodes, turn=0)
+        while asked := descent.asked:
+            ours: list[int] = []
+            theirs: list[int] = []
+            for start in range(0, len(asked), NODES_MAX):
+                some = asked[start : start + NODES_MAX]
+                theirs += await self._digests(RegionTrees(self._origin, node, bits, some), some)
+                ours += map(self._tree(partitions).digest, some)
+            descent.answer(ours, theirs)
+        return descent.differing
+
+    async def _digests(
+        self,
+        request: RegionTrees | RegionDigests,
+        asked: Sequence[object],
+        keys: Sequence[bytes] = (),
+    ) -> list[int]:
+        if not self._around.is_open(self._origin, self._region, keys):
+            raise NotReady("the link is closed")
+        digests = (await self._around.link.call(self._region, request)).digests
+        if len(digests) != len(asked):
+            raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
+        return digests
+
+    async def _listed(
+        self, partitions: list[int], nodes: list[int]
+    ) -> AsyncIterator[dict[bytes, int]]:
+        """The own keys of the share below some tree nodes, with their digests; in pages."""
+        trees, tree = self._around.stores.trees, self._tree(partitions)
+        room_bytes = bytes_max = min(KEYS_PAGE_BYTES_MAX, self._around.page_bytes_max)
+        page: dict[bytes, int] = {}
+        read = 0
+        for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
+            partition, after, more = partitions[span.tree], b"", True
+            while more:
+                entries, more = trees.index.span(
+                    partition, span.first, span.last, after, LISTED_MAX
+                )
+                for after, key, digest in entries:  # noqa: B007
+                    if key is None or digest is None:
+                        trees.doubt([partition])
+                        raise NotReady(f"the index of partition {partition} is damaged")
+                    if key.startswith(self._prefix):
+                        page[key] = digest
+                        room_bytes -= len(key)
+                    if len(page) == LISTED_MAX or room_bytes < 0:
+                        yield page
+                        page, room_bytes = {}, bytes_max
+                if (read := read + 4 + len(entries)) >= LISTED_MAX:
+                    await self._around.pacer.admit()
+                    await asyncio.sleep(read := 0)
+        if page:
+            yield page
+
+    async def _send(self, keys: list[bytes]) -> bool:
+        pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
+
+        async def send_pages() -> bool:
+            return all([await self._outbox.send(page, is_paced=True) for page in pages])
+
+        # Half of what the link takes, so that new writes do not wait behind these.
+        at_once = min(self._outbox.pages_max // 2 + 1, len(keys) // KEYS_MAX + 1)
+        return all(await asyncio.gather(*(send_pages() for _ in range(at_once))))

@@ -1,0 +1,101 @@
+"""Shows that another region has all of a share that was acknowledged here before some time.
+
+1. Every node is seen without hints. So each such write is on one of its primaries.
+2. After that, every node begins and ends a pass over all that it holds (`comparing.py`).
+3. The placement is the same as before, so no write has moved from a late node to an early one.
+
+All nodes must answer, as one that is down may have the only copy of a write. This ends the doubt of
+an outbox, lets a new region serve, and answers `dynamo region wait`.
+"""
+
+import asyncio
+import math
+from typing import Final
+
+from dynamo.core.regions.book import RegionId
+from dynamo.errors import DynamoError, NotReady
+from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import ReadPasses
+
+POLL_S: Final = 0.25
+RETRY_S: Final = 1.0
+
+
+class Flushing:
+    """The flushes of one share to one region, as far as this node leads them.
+
+    Attributes:
+        flushed_s: the region has all that was acknowledged before this time.
+        obstacle: what the current flush waits for.
+    """
+
+    def __init__(
+        self, around: Surroundings, origin: bytes, region: RegionId, outbox: Outbox
+    ) -> None:
+        self.flushed_s = -math.inf
+        self.obstacle = ""
+        self._around = around
+        self._origin = origin
+        self._region = region
+        self._outbox = outbox
+        self._ticket = 0, 0.0
+
+    def has_flushed(self, since_s: float) -> bool:
+        """Whether a flush has begun after this time, and ended. If not, one will."""
+        if self.flushed_s <= since_s:
+            self._outbox.doubt(math.inf, since_s)
+        return self.flushed_s > since_s
+
+    def has_flushed_for(self, ticket: int) -> bool:
+        """`has_flushed` since the other region first showed this ticket."""
+        if self._ticket[0] != ticket:
+            self._ticket = ticket, self._around.clock_s()
+        return self.has_flushed(self._ticket[1])
+
+    async def step(self) -> None:
+        """Wait until a flush is needed, and make one."""
+        await self._outbox.doubted.wait()
+        await asyncio.sleep(POLL_S / 10)
+        began_s = self._around.clock_s()
+        try:
+            await self._flush()
+        except DynamoError as error:
+            self.obstacle = str(error)
+        else:
+            self.flushed_s, self.obstacle = began_s, ""
+            self._outbox.flushed(began_s)
+        await asyncio.sleep(RETRY_S)
+
+    async def _flush(self) -> None:
+        around, view = self._around, self._around.view
+        same = view.ring.epoch, view.peers()
+        read = ReadPasses(self._origin, self._region, 0)
+
+        async def wait_for(what: str) -> None:
+            self.obstacle = what
+            await asyncio.sleep(POLL_S)
+            self._check_link()
+
+        self._check_link()
+        hinting = sorted({view.me, *view.peers()})
+        while True:
+            now = await around.ask_each(dict.fromkeys(hinting, read))
+            if not (hinting := [node for node, passes in now.items() if passes.has_hints]):
+                break
+            await wait_for(f"{hinting[0]} of {around.book.name} has hints to deliver")
+        before = await around.ask_all(read)
+        wanted = {n: ReadPasses(self._origin, self._region, p.begun + 1) for n, p in before.items()}
+        while True:
+            now = await around.ask_each(wanted)
+            if any(passes.process != before[node].process for node, passes in now.items()):
+                raise NotReady("a node has restarted")
+            if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
+                break
+            await wait_for(f"{min(wanted)} of {around.book.name} is still comparing")
+        if same != (view.ring.epoch, view.peers()):
+            raise NotReady("partitions have moved meanwhile")
+
+    def _check_link(self) -> None:
+        if not self._around.is_open(self._origin, self._region):
+            raise NotReady(self._around.link.contact(self._region).problem or "the link is closed")

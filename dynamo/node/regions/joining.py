@@ -1,0 +1,60 @@
+"""Takes a region through the stages of a share that other regions have begun.
+
+joining    It is empty, and takes nothing. A round shows when every node of every region has
+           the same terms. From then on no key is collected without asking this region.
+filling    It takes states, until every other region has flushed to it (`flushing.py`).
+serving    Clients get 503 before this. A delete with a context from elsewhere could otherwise
+           be collected here alone, and its value would arrive afterwards.
+"""
+
+import logging
+import random
+
+from msgspec.structs import replace
+
+from dynamo.core.regions.book import Share, Stage
+from dynamo.errors import DynamoError
+from dynamo.node.regions.proof import SharedRounds
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import RegionFlush
+
+log = logging.getLogger(__name__)
+
+
+class Joining:
+    """Advances the stages of this region's shares."""
+
+    def __init__(self, around: Surroundings, rng: random.Random) -> None:
+        self._around = around
+        self._rng = rng
+        self._tickets: dict[Share, int] = {}
+
+    async def on_round(self, rounds: SharedRounds) -> None:
+        """All linked regions of a share have just shown the same terms."""
+        share = self._around.book.shares[rounds.origin]
+        if share.stage is Stage.JOINING and not rounds.paused:
+            await self._advance(share, Stage.FILLING)
+
+    async def ask_for_flushes(self) -> None:
+        """Ask the other regions to fill this one, and serve when they have."""
+        around, book = self._around, self._around.book
+        filling = [one for one in book.shares.values() if one.stage is Stage.FILLING]
+        self._tickets = {
+            one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
+        }
+        for share, ticket in self._tickets.items() if around.is_first else ():
+            flush = RegionFlush(share.origin, ticket)
+            try:
+                answers = [await around.link.call(one, flush) for one in book.others(share)]
+            except DynamoError:
+                continue
+            if all(answer.is_done for answer in answers):
+                await self._advance(share, Stage.SERVING)
+
+    async def _advance(self, share: Share, stage: Stage) -> None:
+        book = self._around.book
+        if book.shares.get(share.origin) == share:
+            log.info(
+                "a share has advanced", extra={"share": str(share), "stage": stage.name.lower()}
+            )
+            await self._around.publish(book.with_share(replace(share, stage=stage)).to_fact())

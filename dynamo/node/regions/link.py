@@ -1,0 +1,193 @@
+"""The connections to other regions: one from this node to a contact in each, and theirs to it.
+
+A contact is any node on a region's card. If it fails, the next one is dialled. Frames, calls and
+the age limit of messages are those between peers, but the port, the handshake and the table of
+handlers are not. So another region cannot ask for facts, reports or hints.
+"""
+
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from dynamo.core.cluster.levels import Program
+from dynamo.core.ids import Address, NodeId
+from dynamo.core.regions.book import RegionId
+from dynamo.errors import BadRequest, DynamoError, NotReady, PeerUnreachable
+from dynamo.node.calls import call
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Asked, Handlers
+from dynamo.node.peers.links import TLS_S_MAX
+from dynamo.rpc.caller import PeersLimits
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.rpc.instances import Instances
+from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.regions import Pong, RegionPing
+from dynamo.rpc.peers import Peers
+from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
+from dynamo.rpc.regions.wire import RegionWire
+from dynamo.rpc.server import Respond, Server, ServerLimits
+from dynamo.settings import parse_address
+
+CALL_S_MAX: Final = 15.0
+"""For a request without states, for which a contact may have to ask its nodes several times."""
+
+PINGS_APART_MAX: Final = 5
+"""A contact on the small side of a split is given up, but serves if there is no other."""
+
+PING_S_MAX: Final = 3.0
+BYTES_PER_S_MIN: Final = 400_000
+"""A ping gets more time for the states that are on their way before it."""
+
+
+class Contact:
+    """The way to one region.
+
+    Attributes:
+        slot: counts the addresses that were tried.
+        problem: why the last ping has failed; "" if it was answered.
+        sending_bytes: of the states that are on their way.
+        pings_apart: in a row, to which it has said that it is cut off from its own region.
+    """
+
+    def __init__(self, slot: int) -> None:
+        self.slot = slot
+        self.problem = "it was not dialled yet"
+        self.sending_bytes = self.pings_apart = 0
+
+
+class Link:
+    """Calls other regions, and hands their calls to `handlers`.
+
+    Attributes:
+        handlers: the requests that other regions may make.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        wire: RegionWire,
+        rng: random.Random,
+        program: Callable[[], Program],
+        unfit: Callable[[], str],
+        *,
+        frame_bytes_max: int,
+    ) -> None:
+        """`unfit` says why this node must not use the link now; "" if it may."""
+        self.handlers: Handlers = {}
+        self._view = view
+        self._contacts: dict[RegionId, Contact] = {}
+        self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
+        wire.trust(lambda: [one.card for one in view.regions.book.regions.values()])
+        self._peers = Peers(
+            wire,
+            self._greeter,
+            Instances(silence_s=0),
+            resolve=self._resolve,
+            rng=rng,
+            on_outcome=lambda _node, _ok: None,
+            limits=PeersLimits(
+                frame_bytes_max=frame_bytes_max, dial_timeout_s=HANDSHAKE_S_MAX + TLS_S_MAX
+            ),
+        )
+        self._server = Server(
+            wire,
+            self._greeter,
+            Instances(silence_s=0),
+            self._handle,
+            limits=ServerLimits(frame_bytes_max=frame_bytes_max),
+        )
+        self._peers.proven_by = self._server.proven_by = wire.proven_by
+        self.listen = self._server.start
+
+    @property
+    def bytes_out(self) -> int:
+        """All that was sent to other regions."""
+        return self._peers.bytes_out + self._server.bytes_out
+
+    async def close(self) -> None:
+        """End all connections."""
+        await self._peers.close()
+        await self._server.close()
+
+    def _handle(
+        self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
+    ) -> None:
+        region, node = region_and_node(peer)
+        if refusal := self._greeter.refusal(region, node):  # the book may be newer than the hello
+            raise NotReady(refusal)
+        if type(request) not in self.handlers:
+            raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
+        self.handlers[type(request)](request, Asked(NodeId(region), until_s, respond))
+
+    # -- calling ---------------------------------------------------------------------------------
+
+    def contact(self, region: RegionId) -> Contact:
+        """The way to a region. The nodes of this one begin at different addresses."""
+        if region not in self._contacts:
+            self._contacts[region] = Contact(sum(one < self._view.me for one in self._view.peers()))
+        return self._contacts[region]
+
+    def is_up(self, region: RegionId) -> bool:
+        """Whether a region is linked, and has answered the last ping."""
+        return region in self._view.regions.book.linked and not self.contact(region).problem
+
+    def keep(self) -> None:
+        """Connect to the contacts of the linked regions, and to no others."""
+        self._peers.keep(map(self._name, self._view.regions.book.linked))
+
+    def _name(self, region: RegionId) -> NodeId:
+        card = self._view.regions.book.regions[region].card
+        return NodeId(f"{card.name}/{self.contact(region).slot % max(len(card.addresses), 1)}")
+
+    def _resolve(self, dialled: NodeId) -> Address | None:
+        name, slot = dialled.split("/")
+        book = self._view.regions.book
+        with suppress(LookupError, ValueError):
+            card = book.regions[book.named(name) or RegionId("")].card
+            return parse_address(card.addresses[int(slot)])
+        return None
+
+    async def call(self, region: RegionId, request: Request[R], timeout_s: float = CALL_S_MAX) -> R:
+        """Send a request in this turn of the loop, and wait for the reply.
+
+        Raises:
+            DynamoError: the region may not be talked to, has not answered, or has refused.
+        """
+        dialled = self._name(region)
+        self._check(region, dialled)
+        reply = await call(self._peers.send, dialled, request, timeout_s)
+        self._check(region, dialled)
+        return reply
+
+    def _check(self, region: RegionId, dialled: NodeId) -> None:
+        answered, node = self._greeter.answered.get(dialled, (region, ""))
+        if refusal := self._greeter.refusal(region, node):
+            raise PeerUnreachable(refusal)
+        if answered != region and dialled in self._peers.connected:
+            self._peers.reset(dialled)
+            raise PeerUnreachable("its name was that of a removed region until now")
+
+    async def ping(self, region: RegionId) -> Pong | None:
+        """Ask the contact of a linked region how it stands. If that fails, turn to the next."""
+        contact, dialled = self.contact(region), self._name(region)
+        try:
+            if dialled not in self._peers.connected:
+                await self._peers.dialled(dialled)
+            timeout_s = min(PING_S_MAX + contact.sending_bytes / BYTES_PER_S_MIN, CALL_S_MAX)
+            pong = await self.call(region, RegionPing(), timeout_s)
+        except DynamoError as error:
+            contact.problem = str(error)
+            self._turn(region)
+            return None
+        contact.problem = ""
+        contact.pings_apart = contact.pings_apart + 1 if pong.is_apart else 0
+        if contact.pings_apart >= PINGS_APART_MAX:
+            self._turn(region)
+        return pong
+
+    def _turn(self, region: RegionId) -> None:
+        contact = self.contact(region)
+        self._peers.reset(self._name(region))
+        contact.slot, contact.pings_apart = contact.slot + 1, 0
+        self.keep()

@@ -1,0 +1,65 @@
+"""Lets the other regions notice when this one is back on old disks, such as backups or snapshots.
+
+Old disks may hold values that were deleted and collected since. A collection takes two waits of
+rounds. While there are rounds, a region raises its mark twice in each wait: first on the disks of
+all its nodes, and then in what it tells the others. They remember it, and both ends of a handshake
+refuse a region whose disks have a lower one. Refused, it takes part in no round, so its mark never
+catches up.
+"""
+
+import asyncio
+
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.facts import MARKS, Marks
+from dynamo.errors import DynamoError
+from dynamo.node.calls import DONE
+from dynamo.node.membership.fact_store import FactStore
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.regions.proof import settle_s
+from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.regions import StoreMarks
+
+
+class Marking(Part):
+    """Raises the mark of this region, and remembers those of the others."""
+
+    def __init__(self, around: Surroundings, relay: Relay, memory: FactStore, tasks: Tasks) -> None:
+        self._around = around
+        self._view = around.view
+        self._relay = relay
+        self._memory = memory
+        self._tasks = tasks
+
+    def handlers(self) -> Handlers:
+        return {StoreMarks: lambda *request: self._tasks.spawn(self._store(*request), "marks")}
+
+    async def _store(self, request: StoreMarks, asked: Asked) -> None:
+        try:
+            self._view.learn(Fact(MARKS, b"", request.marks))
+            await self._memory.save_durably(MARKS)
+        except DynamoError as error:
+            asked.respond(error)
+        else:
+            asked.respond(DONE)
+
+    def remember(self, region: RegionId, mark: int) -> None:
+        """All nodes of a region have stored this mark."""
+        if mark > self._view.regions.marks.stored.get(region, 0):
+            self._view.learn(Marks(stored={region: mark}).to_fact())
+
+    async def step(self) -> None:
+        """Pause, and raise the mark if there was a round and no other node has raised it."""
+        around, facts = self._around, self._view.regions
+        before = facts.marks.stored.get(around.book.me, 0)
+        await asyncio.sleep(settle_s(around.stragglers_s_max) / 4)
+        is_asked, self._relay.is_asked = self._relay.is_asked, False
+        if is_asked and facts.marks.stored.get(around.book.me, 0) == before:
+            mark = before + 1
+            try:
+                await around.ask_all(StoreMarks(Marks(own=mark).to_fact().body))
+            except DynamoError:  # nothing is collected without that node
+                return
+            self.remember(around.book.me, mark)

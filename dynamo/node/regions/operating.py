@@ -1,0 +1,206 @@
+"""What an operator does with regions: cards, shares, pauses, and asking how they stand."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from dynamo.config import ClusterConfig, NodeConfig
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.ids import Address
+from dynamo.core.regions import changes
+from dynamo.core.regions.book import ADDRESSES_MAX, LEVEL, Book, Card, RegionId, Share, decode_as
+from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.reports.regions import Regions, of_all
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, UnknownBucketType
+from dynamo.node.calls import call_all
+from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.regions.channels import Channels
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
+from dynamo.rpc.regions.wire import RegionWire
+from dynamo.settings import parse_address
+
+POLL_S: Final = 0.1
+
+DIAL_S_MAX: Final = 5.0
+"""A share may be asked for right after a card was added."""
+
+BOOK_BYTES_MAX: Final = 200_000
+
+
+class Operating(Part):
+    """Changes the book of this region. All raise `BadRequest` for a mistake, and change nothing."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        channels: Channels,
+        wire: RegionWire,
+        rng: random.Random,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        report: Callable[[], Regions],
+    ) -> None:
+        """`report` is that of this node alone."""
+        self._around = around
+        self._view = around.view
+        self._channels = channels
+        self._wire = wire
+        self._rng = rng
+        self._cluster = cluster
+        self._address = config.link_port and Address(config.advertised_rpc.host, config.link_port)
+        self._report = report
+
+    def handlers(self) -> Handlers:
+        return {ReadProspect: answered_by(self._prospect)}
+
+    def _prospect(self, request: ReadProspect) -> Prospect:
+        stores, prefix = self._around.stores, request.prefix
+        if prefix and not (stores.hints.is_empty and stores.refill.is_over):
+            raise NotReady("it is still repairing replicas; try again")
+        partitions = range(self._view.ring.partitions if prefix else 0)
+        holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
+        return Prospect(str(self._address or ""), holds, msgspec.json.encode(self._report()))
+
+    async def _publish(self, book: Book) -> None:
+        self._view.require_level(LEVEL, "a region")
+        if book != self._around.book:
+            if len((fact := book.to_fact()).body) > BOOK_BYTES_MAX:
+                raise BadRequest("too many regions and shares were added in this cluster's life")
+            await self._around.publisher.publish(fact, peers_max=FACTS_MAX)
+
+    async def status(self) -> Regions:
+        """How the regions stand, by all nodes of this one."""
+        around, reports, silent = self._around, [], []
+        asked = dict.fromkeys(
+            sorted(self._view.peers() if around.book.me else ()), ReadProspect(b"")
+        )
+        for node, reply in (await call_all(around.send, asked, around.call_timeout_s)).items():
+            if isinstance(reply, Prospect):
+                reports.append(msgspec.json.decode(reply.report, type=Regions))
+            else:
+                silent.append(str(node))
+        return of_all(self._report(), reports, silent)
+
+    async def card(self, asked: Naming) -> Card:
+        """The card of this region. The first call names it."""
+        self._view.require_level(LEVEL, "a region")
+        identity = RegionId(self._rng.randbytes(8).hex())
+        changes.with_name(self._around.book, asked.name, identity)
+        prospects = await self._around.ask_all(ReadProspect(b""))
+        own = [one.address for one in prospects.values() if one.address]
+        if not own:
+            raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
+        addresses, authority = (
+            _checked(asked.addresses or own[:ADDRESSES_MAX]),
+            self._wire.authority(),
+        )
+        await self._publish(changes.with_name(self._around.book, asked.name, identity))
+        return Card(
+            name=self._around.book.name,
+            identity=self._around.book.me,
+            cluster=self._cluster.name,
+            partitions=self._cluster.partitions,
+            addresses=addresses,
+            authority=authority,
+        )
+
+    async def add(self, card: Card) -> Regions:
+        """Link with the region of a card, or take its new addresses and authority."""
+        _checked([*card.addresses])
+        book, partitions = self._around.book, self._cluster.partitions
+        await self._publish(changes.with_card(book, card, partitions, has_tls=self._wire.has_tls))
+        return await self.status()
+
+    async def turn(self, asked: Turn) -> Regions:
+        """Pause, resume or remove a region."""
+        await self._publish(changes.with_state(self._around.book, asked.region, asked.state))
+        return await self.status()
+
+    async def share(self, asked: Sharing) -> Regions:
+        """Begin, change or end a share.
+
+        Raises:
+            NotReady: a node of this region, or another region of the share, does not answer.
+        """
+        around, book = self._around, self._around.book
+        if not asked.among:
+            await self._publish(changes.without_share(book, asked))
+            return await self.status()
+        share = changes.drafted(book, asked, self._properties(asked), self._rng.randbytes(8))
+        offered = {
+            region: await self._offered(region, share.prefix) for region in book.others(share)
+        }
+        theirs = {region: one for region, one in offered.items() if one is not None}
+        is_joining = theirs and share.origin not in book.shares
+        prospects = await around.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        if around.book.entries != book.entries:
+            raise NotReady("the shares have changed meanwhile: try again")
+        is_empty = not any(one.holds for one in prospects.values())
+        await self._publish(changes.with_share(around.book, share, theirs, is_empty=is_empty))
+        return await self.status()
+
+    def _properties(self, asked: Sharing) -> Properties:
+        book, names = self._view.properties, asked.names
+        if (properties := book.of(names)) is None:
+            raise UnknownBucketType(names.bucket_type)
+        if names.bucket_type == REDIS_TYPE and not asked.claims:
+            raise BadRequest(
+                "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
+                " regions then refuse, or `--claims each` for one winner in each region"
+            )
+        for bucket, own in book.in_use().items():
+            is_part = changes.prefix_of(bucket).startswith(asked.prefix)
+            if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
+                name = bucket.bucket.decode(errors="replace")
+                raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
+        return properties
+
+    async def _offered(self, region: RegionId, prefix: bytes) -> Share | None:
+        """What a region shares with this one under a prefix. The prefix is not sent."""
+        link, until_s = self._around.link, self._around.clock_s() + DIAL_S_MAX
+        while not link.is_up(region) and self._around.clock_s() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        try:
+            held = await link.call(region, RegionShares())
+        except DynamoError as error:
+            name, why = self._around.book.name_of(region), link.contact(region).problem or error
+            raise NotReady(f"the region {name} cannot be reached: {why}") from error
+        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        return next((share for share in shares if share.prefix == prefix), None)
+
+    async def wait(self, asked: Awaited) -> Regions:
+        """Wait until a region has all that was acknowledged here before.
+
+        Raises:
+            DeadlineExceeded: it has not in time.
+        """
+        region, since_s = (
+            changes.other_region(self._around.book, asked.region),
+            self._around.clock_s(),
+        )
+        if not self._channels.to(region):
+            raise BadRequest(f"nothing is shared with {asked.region}")
+        while left := [
+            c.flushing for c in self._channels.to(region) if not c.flushing.has_flushed(since_s)
+        ]:
+            if self._around.clock_s() > since_s + asked.timeout_s:
+                why = left[0].obstacle or "the comparison has not ended"
+                raise DeadlineExceeded(
+                    f"{asked.region} may still lack writes: {why}", definite=True
+                )
+            await asyncio.sleep(POLL_S)
+        changes.other_region(self._around.book, asked.region)  # it may have been removed
+        return await self.status()
+
+
+def _checked(addresses: list[str]) -> tuple[str, ...]:
+    try:
+        return tuple(str(parse_address(address)) for address in addresses)
+    except ValueError as error:
+        raise BadRequest(f"an address is host:port: {error}") from error

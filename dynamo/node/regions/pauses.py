@@ -1,0 +1,58 @@
+"""Gives this node new actors when another region falls silent, and when one is paused.
+
+*Silence.* A reset of a counter removes all increments of an actor that it has seen any of, also
+later ones. So one DEL in another region would remove what this node adds during a whole outage. A
+new actor's increments survive.
+
+*A pause.* A round shows when all nodes of the linked regions have stopped talking to the paused
+one. An actor that is drawn afterwards is *inner*: none of its values can get there. It is published
+with the round's seal, a hash of their books. A dead key whose clock has only inner actors needs no
+answer from the paused region. Any change of a book breaks the seal, and no later book has it again.
+"""
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from dynamo.core.regions.facts import Inner
+from dynamo.node.regions.proof import SharedRounds
+from dynamo.node.regions.surroundings import Surroundings
+
+SILENCE_S: Final = 10.0
+
+RENEWAL_S_MIN: Final = 300.0
+"""Each actor costs 20 bytes in the keys that it writes, so a flapping link must not draw many."""
+
+
+class Pauses:
+    """Renews the actor of this node."""
+
+    def __init__(self, around: Surroundings) -> None:
+        self._around = around
+        self._renewed_s = -math.inf
+        self._heard_s: dict[str, float] = {}
+
+    def heard(self, region: str) -> None:
+        """A region has answered."""
+        self._heard_s[region] = self._around.clock_s()
+
+    def renew_after_silence(self) -> None:
+        """Take a new actor once for each outage of a region that shares something."""
+        around, now_s = self._around, self._around.clock_s()
+        book = around.book
+        sharing = {region for share in book.shares.values() for region in book.others(share)}
+        last_s = [self._heard_s.get(region, -math.inf) for region in sharing]
+        if now_s >= self._renewed_s + RENEWAL_S_MIN and any(
+            self._renewed_s < heard_s <= now_s - SILENCE_S for heard_s in last_s
+        ):
+            self._renewed_s = now_s
+            around.objects.minter.renew()
+
+    async def seal(self, rounds: Iterable[SharedRounds]) -> None:
+        """Take an inner actor, unless the current one has the seals of all paused shares."""
+        around, view = self._around, self._around.view
+        seals = tuple(sorted(one.seal for one in rounds if one.paused))
+        inner, minter = view.regions.inner.get(view.me, Inner()), around.objects.minter
+        if seals and (minter.actor, seals) not in inner.actors[-1:]:
+            minter.renew()
+            await around.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))

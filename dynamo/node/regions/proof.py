@@ -1,0 +1,222 @@
+"""The proof by which a dead key of a share is collected: one over all nodes of all its regions.
+
+It is the proof of `node/tombstones/collector.py`, with these changes:
+
+1. A round is one of every linked region of the share, each relayed by one of its nodes
+   (`relay.py`). It counts only if all have the same terms: the same regions, the same pauses, and
+   the same removed nodes. So no node anywhere still listens to a region or node that is not asked.
+   Everything starts again when a member, a process or a book changes.
+2. A state may pass a contact, so it arrives up to one handshake later. A wait is 3 S + 2 H, with
+   the largest S of the regions.
+3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
+   other regions collect it, and this one last.
+4. A region that is added gets nothing until all nodes of all others have it in their books, and is
+   empty until then (`joining.py`). A removed one is refused for ever.
+5. A paused region is not asked. So only keys go that it cannot have: those of inner actors
+   (`pauses.py`).
+
+A share has its own rounds, so resident keys and other shares never wait for its regions.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from hashlib import blake2b
+from typing import TypeVar
+
+import msgspec
+
+from dynamo.core.codec import clock_of, decode_clock
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import RegionId
+from dynamo.core.regions.facts import are_inner
+from dynamo.errors import DynamoError, NotReady, ProtocolError
+from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tombstones.questions import Ripe
+from dynamo.node.tombstones.rounds import ROUNDS_PER_WAIT, Round, Rounds
+from dynamo.node.tombstones.watch import Since
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
+from dynamo.rpc.messages.regions import Clocks, RegionAsk, RegionCollect, RegionInner, RegionRound
+
+_T = TypeVar("_T")
+
+
+def settle_s(stragglers_s_max: float) -> float:
+    """The duration of a wait."""
+    return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
+
+
+async def _of_each(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T]:
+    """The answers of some regions, once all have answered or failed. Raises the first error."""
+    answers = {}
+    outcomes = await asyncio.gather(*asked.values(), return_exceptions=True)
+    for region, outcome in zip(asked, outcomes, strict=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        answers[region] = outcome
+    return answers
+
+
+class SharedRounds(Rounds):
+    """The rounds of one share.
+
+    Attributes:
+        paused: the names of its regions that the last whole round has left out.
+        seal: a hash of the books that it has found; b"" before the first.
+        inner: the actors that were drawn under this seal, if a region is paused.
+    """
+
+    def __init__(
+        self,
+        around: Surroundings,
+        relay: Relay,
+        origin: bytes,
+        *,
+        is_needed: Callable[[], bool],
+        on_round: Callable[["SharedRounds"], Awaitable[None]],
+    ) -> None:
+        """`on_round` is called after each whole round during which the book has not changed."""
+        super().__init__(
+            around.view,
+            around.send,
+            is_needed=is_needed,
+            settle_s=settle_s(around.stragglers_s_max),
+            call_timeout_s=around.call_timeout_s,
+        )
+        self.origin = origin
+        self.paused: list[str] = []
+        self.seal = b""
+        self.inner: list[bytes] = []
+        self._around = around
+        self._relay = relay
+        self._on_round = on_round
+
+    async def ask(self) -> None:
+        """Make one round of all linked regions."""
+        around, book = self._around, self._around.book
+        if self.origin not in book.shares:
+            return
+        others = book.others(book.shares[self.origin])
+        linked = [region for region in others if region in book.linked]
+        paused = [book.name_of(region) for region in others if region not in linked]
+        try:
+            answers = await self._round(linked)
+            books = b"".join(clocks.book for _, clocks in sorted(answers.items()))
+            seal = blake2b(self.origin + books, digest_size=16).digest()
+            inner = await self._inner_of(linked, seal) if paused else []
+            if around.book is not book:
+                raise NotReady("the regions changed meanwhile")
+        except DynamoError as error:
+            self.obstacle = str(error)
+            return
+        self.obstacle, self.paused, self.seal, self.inner = "", paused, seal, inner
+        self._relay.is_asked |= bool(linked)
+        wait_s = settle_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
+        self._settle_ms, self._interval_s = 1000 * wait_s, wait_s / ROUNDS_PER_WAIT
+        self._add(self._as_one(answers))
+        await self._on_round(self)
+
+    async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
+        around, book = self._around, self._around.book
+        for region in linked:
+            if not around.link.is_up(region):
+                raise NotReady(f"the region {book.name_of(region)} cannot be reached")
+        asked = {region: around.link.call(region, RegionRound(self.origin)) for region in linked}
+        answers = await _of_each({book.me: self._relay.round(self.origin), **asked})
+        for region, clocks in answers.items():
+            if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
+                raise ProtocolError(f"{book.name_of(region)} gave an invalid answer")
+            self._check_terms(region, clocks.terms, answers[book.me].terms)
+        return answers
+
+    def _check_terms(self, region: RegionId, theirs: bytes, ours: bytes) -> None:
+        if theirs != ours:
+            raise NotReady(f"{self._around.book.name_of(region)} shares it on other terms")
+
+    async def _inner_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
+        theirs = await _of_each({r: self._around.link.call(r, RegionInner(seal)) for r in linked})
+        own = self._view.regions.sealed_by(seal)
+        return own + [actor for answer in theirs.values() for actor in answer.actors]
+
+    def _as_one(self, answers: Mapping[RegionId, Clocks]) -> Round:
+        """One round, in which the nodes of other regions are called `REGION/NODE`."""
+        clocks = {}
+        for region, one in answers.items():
+            prefix = "" if region == self._around.book.me else f"{region}/"
+            for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
+                clocks[NodeId(prefix + node)] = Since(process, at_ms)
+        members = {region: one.members for region, one in answers.items()}
+        return Round(msgspec.msgpack.encode(members), clocks)
+
+    def questions(self, _partitions: Sequence[int], settled: Round) -> "SharedQuestions":
+        """The questions that follow from the settled round."""
+        return SharedQuestions(self._around, self._relay, self, settled)
+
+
+class SharedQuestions:
+    """Collects dead keys of a share, if all its regions confirm that this is possible."""
+
+    def __init__(
+        self, around: Surroundings, relay: Relay, rounds: SharedRounds, settled: Round
+    ) -> None:
+        self._around = around
+        self._relay = relay
+        self._origin, self._paused, self._inner = rounds.origin, rounds.paused, rounds.inner
+        self._me = around.book.me
+        self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
+        self._clocks: dict[RegionId, dict[str, Since]] = {region: {} for region in self._members}
+        for name, since in settled.clocks.items():
+            region, _, node = name.partition("/") if "/" in name else (self._me, "", name)
+            self._clocks[RegionId(region)][node] = since
+
+    def obstacle(self, state: bytes) -> str:
+        """Why a dead state cannot be collected, whatever the nodes hold; "" if it can."""
+        if self._paused and not are_inner(decode_clock(clock_of(state)).entries, self._inner):
+            return f"the paused region {self._paused[0]} may hold it"
+        return ""
+
+    async def collect(self, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+        """Collect what is possible. Returns the other keys with the reasons why they must wait."""
+        waits: dict[bytes, str] = {}
+        try:
+            for more in (await _of_each({r: self._ask(r, ripe) for r in self._members})).values():
+                waits |= more
+            others = [region for region in self._members if region != self._me]
+            for regions in (others, [self._me]):
+                if left := [one for one in ripe if one.key not in waits]:
+                    for kept in (
+                        await _of_each({r: self._collect(r, left) for r in regions})
+                    ).values():
+                        waits |= dict.fromkeys(kept, "not all replicas have collected it yet")
+        except DynamoError as error:
+            return {one.key: str(error) for one in ripe}
+        return waits
+
+    def _columns(self, region: RegionId, ripe: Sequence[Ripe]) -> tuple[list[bytes], list[bytes]]:
+        keys = [one.key for one in ripe]
+        if region != self._me and not self._around.is_open(self._origin, region, keys):
+            raise NotReady(f"the region {self._around.book.name_of(region)} cannot be reached")
+        return keys, [one.digest for one in ripe]
+
+    async def _ask(self, region: RegionId, ripe: Sequence[Ripe]) -> dict[bytes, str]:
+        clocks, around = self._clocks[region], self._around
+        request = RegionAsk(
+            self._origin,
+            *self._columns(region, ripe),
+            self._members[region],
+            [*clocks],
+            [since.process for since in clocks.values()],
+            [since.clock_ms for since in clocks.values()],
+        )
+        is_own, name = region == self._me, around.book.name_of(region)
+        answer = await (self._relay.ask(request) if is_own else around.link.call(region, request))
+        if len(answer.reasons) != len(ripe):
+            raise ProtocolError(f"{name} gave an invalid answer")
+        reasons = zip(request.keys, answer.reasons, strict=True)
+        return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
+
+    async def _collect(self, region: RegionId, ripe: Sequence[Ripe]) -> set[bytes]:
+        request = RegionCollect(self._origin, *self._columns(region, ripe))
+        if region == self._me:
+            return {*(await self._relay.collect(request)).keys}
+        return {*(await self._around.link.call(region, request)).keys} & {*request.keys}

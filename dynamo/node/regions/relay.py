@@ -1,0 +1,83 @@
+"""This region's part in the proof for shared keys: one node asks all others (`proof.py`)."""
+
+from collections.abc import Sequence
+
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import NAME
+from dynamo.errors import BadRequest, NotReady
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tombstones.answers import KEYS_MAX
+from dynamo.node.tombstones.questions import Questions, Ripe
+from dynamo.node.tombstones.rounds import Round
+from dynamo.node.tombstones.watch import Since
+from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
+from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
+
+
+class Relay:
+    """Asks the nodes of this region, for a collector in this or another one.
+
+    Attributes:
+        is_asked: set when this node takes part in a round with another region (`marks.py`).
+    """
+
+    def __init__(self, around: Surroundings) -> None:
+        self.is_asked = False
+        self._around = around
+        self._view = around.view
+
+    async def round(self, origin: bytes) -> Clocks:
+        """Make a round. It also shows that all nodes have this node's book on disk.
+
+        Raises:
+            NotReady: a node has not answered, or knows other members or another book.
+        """
+        around, view, book = self._around, self._view, self._around.book
+        if origin not in book.shares:
+            raise NotReady(f"{book.name} does not share it any more")
+        terms, members = around.terms(book.shares[origin]), view.members_hash
+        fingerprint = view.facts.fingerprint(NAME) or b""
+        clocks = await around.ask_all(TombstoneRound())
+        for node, clock in clocks.items():
+            if clock.members != members:
+                raise NotReady(f"{node} of {book.name} knows other members or shares")
+        return Clocks(
+            terms,
+            fingerprint,
+            members,
+            [*clocks],
+            [clock.process for clock in clocks.values()],
+            [clock.clock_ms for clock in clocks.values()],
+            round(1000 * around.stragglers_s_max),
+        )
+
+    async def ask(self, request: RegionAsk) -> Obstacles:
+        """Why each of some dead keys must wait for this region."""
+        if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
+            raise BadRequest("not a clock for each node")
+        if {*request.nodes} != {self._view.me, *self._view.peers()}:
+            raise NotReady(f"the members of {self._around.book.name} changed meanwhile")
+        moments = map(Since, request.processes, request.clocks_ms)
+        settled = Round(
+            request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
+        )
+        ripe = self._ripe(request.keys, request.digests)
+        waits = await self._questions(ripe, settled).check(ripe)
+        return Obstacles([waits.get(key, "") for key in request.keys])
+
+    async def collect(self, request: RegionCollect) -> TombstonesKept:
+        """Let the primaries of this region collect dead keys. Returns those that some may keep."""
+        ripe = self._ripe(request.keys, request.digests)
+        return TombstonesKept([*await self._questions(ripe, Round(b"", {})).drop(ripe)])
+
+    def _ripe(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[Ripe]:
+        if not len(keys) == len(digests) <= KEYS_MAX or not all(digests):
+            raise BadRequest(f"at most {KEYS_MAX} keys at once, and a digest for each")
+        return [*map(Ripe, keys, map(self._view.ring.partition_of, keys), digests)]
+
+    def _questions(self, ripe: Sequence[Ripe], settled: Round) -> Questions:
+        partitions = sorted({one.partition for one in ripe})
+        timeout_s = self._around.call_timeout_s
+        return Questions(
+            self._view, self._around.send, partitions, settled, call_timeout_s=timeout_s
+        )

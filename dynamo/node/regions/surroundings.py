@@ -1,0 +1,123 @@
+"""What all parts of `regions/` use of their node."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from dynamo.core.cluster.facts import Fact
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import Book, RegionId, Share
+from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.calls import Send, call_all
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publishing import Publisher
+from dynamo.node.pacing import Pacer
+from dynamo.node.regions.link import Link
+from dynamo.node.stores import Stores
+from dynamo.node.sync.pulling import state_units
+from dynamo.rpc.messages.base import R, Request
+from dynamo.storage.objects import ObjectStore
+
+
+@dataclass(slots=True)
+class Counts:
+    """What has crossed the link since the node started. `received` is by share."""
+
+    keys_sent: int = 0
+    pages_failed: int = 0
+    received: Counter[bytes] = field(default_factory=Counter)
+
+
+@dataclass(slots=True, kw_only=True)
+class Surroundings:
+    """The rest of the node.
+
+    Attributes:
+        send: sends a request to a node of this region, also to this one.
+        clock_s: the loop's clock.
+        cluster_ms: the time by which values expire.
+        call_timeout_s: for an answer within the region.
+        page_bytes_max: of the keys and states in one message, unless it has only one.
+        bytes_per_s_max: for what comparisons find; 0 for no limit.
+    """
+
+    view: ClusterView
+    stores: Stores
+    link: Link
+    send: Send
+    publisher: Publisher
+    pacer: Pacer
+    clock_s: Callable[[], float]
+    cluster_ms: Callable[[], int]
+    stragglers_s_max: float
+    call_timeout_s: float
+    page_bytes_max: int
+    bytes_per_s_max: int
+    counts: Counts = field(default_factory=Counts)
+    _free_at_s: float = 0.0
+
+    @property
+    def book(self) -> Book:
+        """The book as this node knows it now."""
+        return self.view.regions.book
+
+    @property
+    def objects(self) -> ObjectStore:
+        """The own copies."""
+        return self.stores.objects
+
+    @property
+    def is_first(self) -> bool:
+        """Whether this node does the jobs that one node of a region is enough for."""
+        return self.view.me == min(self.view.reachable)
+
+    @property
+    def gone(self) -> tuple[str, ...]:
+        """The nodes that this region has removed, in order."""
+        names = (record.node_id for record in self.view.membership.all())
+        return tuple(sorted(filter(self.view.is_removed, names)))
+
+    def terms(self, share: Share) -> bytes:
+        """See `Book.terms`."""
+        return self.book.terms(share, self.gone)
+
+    def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
+        """Whether a region can be reached, and may be told of these keys of a share."""
+        return self.book.may_cross(origin, region, keys) and self.link.is_up(region)
+
+    async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
+        """Ask all nodes of this region the same; see `ask_each`."""
+        return await self.ask_each(
+            dict.fromkeys(sorted({self.view.me, *self.view.peers()}), request)
+        )
+
+    async def ask_each(self, requests: Mapping[NodeId, Request[R]]) -> dict[NodeId, R]:
+        """The replies of some nodes of this region.
+
+        Raises:
+            NotReady: one has not answered.
+        """
+        if away := sorted(requests.keys() - self.view.reachable):
+            raise NotReady(f"{away[0]} of {self.book.name or 'this cluster'} cannot be reached")
+        replies = {}
+        for node, reply in (await call_all(self.send, requests, self.call_timeout_s)).items():
+            if isinstance(reply, DynamoError):
+                raise NotReady(f"{node} of {self.book.name or 'this cluster'}: {reply}")
+            replies[node] = reply
+        return replies
+
+    async def publish(self, fact: Fact) -> None:
+        """Publish a fact of a job. If the disk is slow, it is stored later."""
+        with suppress(OutcomeUnknown):
+            await self.publisher.publish(fact, peers_max=FACTS_MAX)
+
+    async def pause_after(self, states: Sequence[bytes]) -> None:
+        """Wait after sending what a comparison has found, for the clients and for the link."""
+        now_s, pause_s = self.clock_s(), self.pacer.charge_ms(state_units(states)) / 1000
+        if self.bytes_per_s_max:
+            took_s = sum(map(len, states)) / self.bytes_per_s_max
+            self._free_at_s = max(self._free_at_s, now_s) + took_s
+            pause_s = max(pause_s, self._free_at_s - now_s)
+        await asyncio.sleep(pause_s)

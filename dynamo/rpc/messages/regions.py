@@ -1,0 +1,265 @@
+"""Between regions, and between the nodes of a region on behalf of others (`node/regions/`).
+
+Only the requests that begin with `Region` are answered on the link. They go to any node of the
+other region, its *contact*, which alone needs to know the placement there. `origin` names a share.
+"""
+
+from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.replicas import Held
+from dynamo.rpc.messages.sync import DigestsHeld
+from dynamo.rpc.messages.tombstones import TombstonesKept
+
+
+@reply(180)
+class Pong(Reply):
+    """For each share that the two regions have in common, how the contact's region stands.
+
+    Attributes:
+        origins: the shares.
+        terms: of each.
+        delivered_ms: the asker has all that was acknowledged there before this instant; 0 if none.
+        mark: the highest that all nodes there have stored.
+        is_apart: the contact reaches fewer than half of its region's nodes.
+    """
+
+    origins: Items[bytes]
+    terms: Items[bytes]
+    delivered_ms: int
+    mark: int
+    is_apart: bool
+
+
+@request(160, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionPing(Request[Pong]):
+    """Shows whether the link works."""
+
+
+@reply(181)
+class SharesHeld(Reply):
+    """What a region shares with the asker.
+
+    Attributes:
+        shares: each an encoded `Share`.
+        gone: the nodes that the region has removed.
+    """
+
+    shares: Items[bytes]
+    gone: Items[str]
+
+
+@request(161, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionShares(Request[SharesHeld]):
+    """Asks what a region shares with the asker."""
+
+
+@request(162, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+class RegionPut(Request[Done]):
+    """Merges states into their primaries. Answered once each is durable."""
+
+    origin: bytes
+    keys: Items[bytes]
+    states: Items[bytes]
+
+
+@request(163, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionSearch(Request[Held]):
+    """Searches a region for what a session knows of a key; see `Mark`."""
+
+    origin: bytes
+    key: bytes
+    context: bytes
+    primaries: int
+
+
+@reply(182)
+class Owners(Reply):
+    """The first reachable primary of each partition.
+
+    Attributes:
+        nodes: their names.
+        places: for each partition, its node's place in `nodes`; -1 if none can be reached.
+    """
+
+    nodes: Items[str]
+    places: Items[int]
+
+
+@request(164, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionOwners(Request[Owners]):
+    """Asks which node to compare each partition with."""
+
+
+@request(165, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionTrees(Request[DigestsHeld]):
+    """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`."""
+
+    origin: bytes
+    node: str
+    partitions: bytes
+    nodes: Items[int]
+
+
+@request(166, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionDigests(Request[DigestsHeld]):
+    """Reads the digests of a node's copies of some keys. The contact passes it on."""
+
+    origin: bytes
+    node: str
+    keys: Items[bytes]
+
+
+@reply(183)
+class Flushed(Reply):
+    """Whether the asker has all that was acknowledged before the ticket was first shown."""
+
+    is_done: bool
+
+
+@request(167, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionFlush(Request[Flushed]):
+    """Asks a region to send all that the asker lacks of a share. It is repeated until done."""
+
+    origin: bytes
+    ticket: int
+
+
+@reply(184)
+class Clocks(Reply):
+    """A round of all nodes of a region, which have the same members and the same book on disk.
+
+    Attributes:
+        terms: of the share, by that book.
+        book: a hash of the book.
+        members: as in `TombstoneClock`.
+        nodes: all nodes.
+        processes: for each, as in `TombstoneClock`.
+        clocks_ms: likewise.
+        stragglers_ms: `stragglers_s_max` of the region.
+    """
+
+    terms: bytes
+    book: bytes
+    members: bytes
+    nodes: Items[str]
+    processes: Items[int]
+    clocks_ms: Items[int]
+    stragglers_ms: int
+
+
+@request(168, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionRound(Request[Clocks]):
+    """Asks for a round (`node/tombstones/rounds.py`)."""
+
+    origin: bytes
+
+
+@reply(185)
+class Obstacles(Reply):
+    """For each dead key, why it must wait; "" if it need not."""
+
+    reasons: Items[str]
+
+
+@request(169, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionAsk(Request[Obstacles]):
+    """Asks whether a region has held just these dead states since a round of its own."""
+
+    origin: bytes
+    keys: Items[bytes]
+    digests: Items[bytes]
+    members: bytes
+    nodes: Items[str]
+    processes: Items[int]
+    clocks_ms: Items[int]
+
+
+@request(170, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+class RegionCollect(Request[TombstonesKept]):
+    """`TombstoneCollect` for all primaries in a region."""
+
+    origin: bytes
+    keys: Items[bytes]
+    digests: Items[bytes]
+
+
+@reply(186)
+class InnerActors(Reply):
+    """The actors that a region's nodes have drawn under a seal."""
+
+    actors: Items[bytes]
+
+
+@request(171, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class RegionInner(Request[InnerActors]):
+    """Asks for inner actors (`node/regions/pauses.py`)."""
+
+    seal: bytes
+
+
+@reply(187)
+class Passes(Reply):
+    """A node's comparisons of all that it holds of a share with another region.
+
+    Attributes:
+        process: as in `TombstoneClock`.
+        begun: how many it has begun.
+        done: the number of the last one that left nothing out.
+        has_hints: whether it keeps any hint.
+    """
+
+    process: int
+    begun: int
+    done: int
+    has_hints: bool
+
+
+@request(172, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class ReadPasses(Request[Passes]):
+    """Reads a peer's `Passes`, and has it go on until `done` is at least `wanted`."""
+
+    origin: bytes
+    region: str
+    wanted: int
+
+
+@reply(188)
+class Delivered(Reply):
+    """A region has all that a node acknowledged before this instant; 0 if it knows of none."""
+
+    at_ms: int
+
+
+@request(173, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class ReadDelivered(Request[Delivered]):
+    """Asks how far a peer is with sending to a region."""
+
+    region: str
+
+
+@reply(189)
+class Prospect(Reply):
+    """What a node contributes to a change of the book.
+
+    Attributes:
+        address: of its port for other regions; "" if it has none.
+        holds: whether it may hold a key with the prefix.
+        report: its `Regions`, in JSON.
+    """
+
+    address: str
+    holds: bool
+    report: bytes
+
+
+@request(174, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class ReadProspect(Request[Prospect]):
+    """Reads a peer's `Prospect`. `prefix` is that of encoded keys; b"" for none."""
+
+    prefix: bytes
+
+
+@request(175, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+class StoreMarks(Request[Done]):
+    """Has a peer store the marks of the regions; answered once they are on disk."""
+
+    marks: bytes

@@ -1,0 +1,1 @@
+"""Connections between regions: their handshake, and their TLS."""

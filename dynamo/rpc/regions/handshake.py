@@ -1,0 +1,188 @@
+"""The handshake between nodes of two regions. Each end judges the other's `Greeting` by its book.
+
+    dialler    [version, "region", greeting]
+    listener   [version, true, greeting], or a refusal as in `rpc/handshake.py`
+
+It tells nothing of the cluster but the names of the region and the node.
+"""
+
+from collections.abc import Callable
+from typing import Annotated
+
+import msgspec
+
+from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.standing import Standing
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import Name, RegionId
+from dynamo.core.regions.facts import RegionFacts
+from dynamo.errors import HandshakeRefused, ProtocolError
+from dynamo.rpc.frames import Body, frame
+from dynamo.rpc.handshake import Judgement, Process, parts_of
+from dynamo.rpc.messages.base import PROTOCOL_VERSION
+
+_RESTORED = (
+    "{} runs on disks from the past, and may hold deleted values: remove it in the other regions,"
+    " and let it join as a new cluster"
+)
+
+
+class Greeting(msgspec.Struct, frozen=True):
+    """What a node says of itself.
+
+    Attributes:
+        region: the identity of its region.
+        name: of its region.
+        node: its id.
+        wanted: the region that it talks to.
+        slot: tells its connections to one region apart.
+        can: as in `Program`.
+        at: as in `Program`.
+        own_mark: the highest mark that its region has begun to store.
+        your_mark: the highest that it knows all nodes of the other region to have stored.
+    """
+
+    region: RegionId
+    name: Name
+    node: Name
+    wanted: RegionId
+    slot: Annotated[int, msgspec.Meta(ge=0, le=255)]
+    can: int
+    at: int
+    own_mark: int
+    your_mark: int
+
+
+def peer_name(region: RegionId, node: str, slot: int) -> NodeId:
+    """The name of a connection that another region has dialled."""
+    return NodeId(f"{region}/{node}/{slot}")
+
+
+def region_and_node(peer: NodeId) -> tuple[RegionId, str]:
+    """The inverse of `peer_name`."""
+    region, node, _ = peer.split("/")
+    return RegionId(region), node
+
+
+class RegionGreeter:
+    """This node's part of handshakes with other regions, which it dials as `NAME/SLOT`.
+
+    Attributes:
+        node_id: of this node.
+        answered: by the name dialled, the region and node that have answered last.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        facts: RegionFacts,
+        program: Callable[[], Program],
+        unfit: Callable[[], str],
+        *,
+        has_tls: bool,
+    ) -> None:
+        """`unfit` says why this node must not use the link now; "" if it may."""
+        self.node_id = node_id
+        self.answered: dict[NodeId, tuple[RegionId, str]] = {}
+        self._facts = facts
+        self._program = program
+        self._unfit = unfit
+        self._has_tls = has_tls
+
+    def refusal(self, region: RegionId, node: str, name: str = "that region") -> str:
+        """Why this node does not talk to a node of another region now; "" if it does."""
+        book = self._facts.book
+        known, here = book.regions.get(region), book.name or "this cluster"
+        if known is None:
+            return f"{here} has not added the card of {name}: run `dynamo region add` there"
+        if known.state != "linked":
+            return f"{here} has {known.state} {known.card.name}"
+        if node in known.gone:
+            return f"{node} was removed from {known.card.name}"
+        return self._unfit()
+
+    def _judge(self, theirs: Greeting, proven: str | None) -> str:
+        book, marks, mine = self._facts.book, self._facts.marks, self._program()
+        if refusal := self.refusal(theirs.region, theirs.node, theirs.name):
+            return refusal
+        if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
+            return f"{theirs.node} has shown no certificate of {theirs.name}"
+        if theirs.wanted != book.me:
+            return f"{theirs.name} has the card of another cluster than {book.name}"
+        if theirs.at > mine.can or mine.at > theirs.can:
+            older = book.name if theirs.at > mine.can else theirs.name
+            return f"{older} runs a version that does not know the level of the other: upgrade it"
+        if theirs.your_mark > marks.own:
+            return _RESTORED.format(book.name)
+        if marks.stored.get(theirs.region, 0) > theirs.own_mark:
+            return _RESTORED.format(theirs.name)
+        return ""
+
+    def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
+        book, marks, program = self._facts.book, self._facts.marks, self._program()
+        who = book.me, book.name, self.node_id, region, slot
+        mine = Greeting(*who, program.can, program.at, marks.own, marks.stored.get(region, 0))
+        return frame(msgspec.msgpack.encode((PROTOCOL_VERSION, kind, mine)))
+
+    # -- the dialler --
+
+    def certificate_refusal(self, node: str, proven: str | None) -> str:
+        """None yet: a certificate is judged with the greeting that names its node."""
+        return ""
+
+    def hello(self, wanted: NodeId) -> bytes:
+        """The dialler's frame."""
+        name, slot = wanted.split("/")
+        return self._frame("region", self._facts.book.named(name) or RegionId(""), int(slot))
+
+    def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> Process:
+        """Check the answer to a hello.
+
+        Raises:
+            HandshakeRefused: one end refuses the other.
+            ProtocolError: it is no answer.
+        """
+        _, rest = parts_of(body, "answer to a hello")
+        if len(rest) > 1 and rest[0] is False:
+            raise HandshakeRefused("".join(filter(str.isprintable, str(rest[1])[:500])))
+        theirs = _greeting_in(rest, True)
+        if theirs.region != self._facts.book.named(wanted.split("/")[0]):
+            raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
+        if refusal := self._judge(theirs, proven):
+            raise HandshakeRefused(refusal)
+        self.answered[wanted] = theirs.region, theirs.node
+        return Process(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+
+    # -- the listener --
+
+    def judge(self, body: Body, proven: str | None) -> Judgement:
+        """Decide whether to accept a hello.
+
+        Raises:
+            ProtocolError: it is none of a region.
+        """
+        version, rest = parts_of(body, "hello")
+        if version != PROTOCOL_VERSION:
+            return Judgement(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
+        theirs = _greeting_in(rest, "region")
+        if refusal := self._judge(theirs, proven):
+            return Judgement(None, refusal)
+        process = Process(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+        return Judgement(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
+
+    def last_start_of(self, node: NodeId) -> bytes:
+        """None is known of another region."""
+        return b""
+
+    def welcome(self, node: NodeId, standing: Standing | None) -> bytes:
+        """The listener's frame that accepts a dialler."""
+        return self._frame(True, region_and_node(node)[0], 0)
+
+
+def _greeting_in(parts: list[object], kind: str | bool) -> Greeting:
+    try:
+        if len(parts) > 1 and parts[0] == kind:
+            return msgspec.convert(parts[1], Greeting)
+    except msgspec.ValidationError as error:
+        raise ProtocolError(f"no greeting of a region: {error!s:.100}") from error
+    raise ProtocolError("no greeting of a region: link_port and rpc_port are different ports")

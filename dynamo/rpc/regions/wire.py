@@ -1,0 +1,101 @@
+"""The network between regions: with mutual TLS between their authorities, or on one machine.
+
+These authorities are trusted on this wire only, so another region cannot pose as a peer or client.
+"""
+
+import asyncio
+import errno
+import ssl
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from dynamo.config import NodeConfig, is_loopback
+from dynamo.core.ids import Address
+from dynamo.core.regions.book import Card
+from dynamo.errors import ConfigError
+from dynamo.rpc.wire import Listener, ProtocolFactory, TcpWire, Wire
+from dynamo.tls.certificates import Certificates
+from dynamo.tls.regions import RegionTrust
+
+
+class RegionWire(Wire, Protocol):
+    """A `Wire` to other regions."""
+
+    has_tls: bool
+
+    def authority(self) -> str:
+        """For the card of this region; "" without TLS."""
+        ...
+
+    def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
+        """Accept the certificates of the regions that this function names at the time."""
+        ...
+
+    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+        """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
+        ...
+
+
+class PlainRegionWire:
+    """Without TLS. `is_near` says which hosts may be dialled so."""
+
+    has_tls = False
+
+    def __init__(self, wire: Wire, is_near: Callable[[str], bool] = lambda _host: True) -> None:
+        self._wire = wire
+        self._is_near = is_near
+
+    async def dial(self, address: Address, factory: ProtocolFactory) -> None:
+        if not self._is_near(address.host):
+            raise OSError(errno.EPERM, "a link to another machine needs [node] certs_dir")
+        await self._wire.dial(address, factory)
+
+    async def listen(self, address: Address, factory: ProtocolFactory) -> Listener:
+        return await self._wire.listen(address, factory)
+
+    def authority(self) -> str:
+        return ""
+
+    def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
+        pass
+
+    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+        return None
+
+
+class TlsRegionWire(TcpWire):
+    """The real network, with the node's own certificate."""
+
+    has_tls = True
+
+    def __init__(self, config: NodeConfig, certificates: Certificates) -> None:
+        super().__init__(certificates, dials_tls=True)
+        self._trust = RegionTrust(config, certificates)
+
+    def authority(self) -> str:
+        return self._trust.authority()
+
+    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+        return self._trust.proven_by(transport)
+
+    def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
+        self._trust.cards = cards
+
+    def _context(self, *, is_server: bool) -> ssl.SSLContext | None:
+        return self._trust.context(is_server=is_server)
+
+
+def region_wire(config: NodeConfig, certificates: Certificates | None) -> RegionWire:
+    """The wire of a real node.
+
+    Raises:
+        ConfigError: other machines could connect without a certificate.
+    """
+    if certificates and config.certs_dir:
+        return TlsRegionWire(config, certificates)
+    if config.link_port and not is_loopback(config.rpc_host):
+        raise ConfigError(
+            f"[node] link_port needs certs_dir: whoever reaches {config.link_address} could pose as"
+            " a region. `dynamo cert create` makes certificates"
+        )
+    return PlainRegionWire(TcpWire(), is_loopback)

@@ -1,0 +1,244 @@
+"""Rules between regions that look right (`docs/design/regions.md`), planted as in `bugs.py`."""
+
+from contextlib import ExitStack, contextmanager
+
+from msgspec.structs import replace
+
+from dynamo.core.actors import Minter
+from dynamo.core.deaths import death_ms, is_dead
+from dynamo.core.regions import changes
+from dynamo.core.regions.book import Region, Stage
+from dynamo.core.regions.facts import Inner, RegionFacts
+from dynamo.node.regions.comparing import Comparing
+from dynamo.node.regions.marks import Marking
+from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.pauses import Pauses
+from dynamo.node.regions.proof import SharedQuestions, SharedRounds
+from dynamo.node.regions.regions import Regions
+from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.tombstones import answers
+from dynamo.node.tombstones.answers import digest_of
+from dynamo.node.tombstones.watch import Watch
+from dynamo.rpc.messages.regions import Obstacles
+from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstoneRound
+from tests.planted.replacing import replaced
+from tests.planted.tombstone_bugs import takes_messages_however_old
+
+
+@contextmanager
+def _all(*bugs):
+    with ExitStack() as planted:
+        for bug in bugs:
+            planted.enter_context(bug)
+        yield
+
+
+def _instead(owner, name, wrong):
+    return replaced(owner, name, lambda _right: wrong)
+
+
+def local_proof():
+    """Each region collects by the proof of one cluster."""
+    return _instead(Regions, "_proof_of", lambda regions, key: None)
+
+
+def expired_locally():
+    """Only expired keys do, since they expire everywhere."""
+
+    def wrong(right):
+        def proof_of(regions, key):
+            state = regions._around.objects.newest(key)
+            return None if state and death_ms(state) else right(regions, key)
+
+        return proof_of
+
+    return replaced(Regions, "_proof_of", wrong)
+
+
+def grace_period():
+    """A region that has long been silent is not asked."""
+
+    def wrong(right):
+        def round_of(rounds, linked):
+            now_s = rounds._around.clock_s()
+            heard_s = vars(rounds).setdefault("heard_s", dict.fromkeys(linked, now_s))
+            heard_s |= dict.fromkeys(filter(rounds._around.link.is_up, linked), now_s)
+            return right(rounds, [region for region in linked if now_s - heard_s[region] < 5])
+
+        return round_of
+
+    return replaced(SharedRounds, "_round", wrong)
+
+
+def stored_there():
+    """It is enough that one node of a region has the tombstone."""
+
+    def only_reachable(right):
+        def ask_each(around, requests):
+            kept = around.view.reachable
+            is_round = TombstoneRound() in requests.values()
+            return right(around, {n: r for n, r in requests.items() if n in kept or not is_round})
+
+        return ask_each
+
+    async def ask(relay, request):
+        held = (digest_of(relay._around.objects.newest(key)) for key in request.keys)
+        return Obstacles(
+            ["" if a == b else "other" for a, b in zip(held, request.digests, strict=True)]
+        )
+
+    def collect_where_reachable(right):
+        async def collect(relay, request):
+            forget = TombstoneCollect(request.keys, request.digests)
+            await relay._around.ask_each(dict.fromkeys(sorted(relay._view.reachable), forget))
+            return replace(await right(relay, request), keys=[])
+
+        return collect
+
+    return _all(
+        replaced(Surroundings, "ask_each", only_reachable),
+        _instead(Relay, "ask", ask),
+        replaced(Relay, "collect", collect_where_reachable),
+    )
+
+
+def no_wait():
+    """All nodes of all regions hold the tombstone now, so it can go."""
+    return _all(
+        _instead(SharedRounds, "_wait_before", lambda rounds, end: end),
+        _instead(Watch, "is_quiet", lambda watch, key, since: True),
+    )
+
+
+def no_age_limit():
+    """The link delivers a state however late it is."""
+    return takes_messages_however_old()
+
+
+def queue_of_states():
+    """The backlog keeps states, not names of keys."""
+
+    def keeping(right):
+        def note(outbox, key):
+            vars(outbox).setdefault("kept", {})[key] = outbox._around.objects.newest(key)
+            right(outbox, key)
+
+        return note
+
+    def sending(right):
+        def read(outbox, keys):
+            page, taken = right(outbox, keys)
+            states = dict(zip(page.keys, page.states, strict=True))
+            kept = vars(outbox).get("kept", {})
+            states |= {key: kept.pop(key) for key in keys[:taken] if key in kept}
+            return replace(page, keys=[*states], states=[*states.values()]), taken
+
+        return read
+
+    return _all(replaced(Outbox, "note", keeping), replaced(Outbox, "_read", sending))
+
+
+def askers_clock():
+    """The collector's clock decides what has expired."""
+    return _instead(answers, "is_dead", lambda state, now_ms: True)
+
+
+def own_list():
+    """The collector asks the regions that it knows, and compares no lists."""
+    return _instead(SharedRounds, "_check_terms", lambda *_: None)
+
+
+def added_by_one():
+    """One region adds another, and the rest hear of it later."""
+
+    def wrong(right):
+        def with_share(book, share, theirs, **known):
+            book = right(book, share, theirs, **known)
+            share = book.entries[share.prefix.hex()]
+            return book.with_share(replace(share, stage=max(share.stage, Stage.FILLING)))
+
+        return with_share
+
+    return replaced(changes, "with_share", wrong)
+
+
+def serves_early():
+    """A new region serves shared buckets before it is admitted and filled."""
+    return _instead(RegionFacts, "check_serves", lambda facts, key: None)
+
+
+def removed_returns():
+    """A removed region is listened to again, with its data."""
+    return _instead(Region, "state", property(lambda region: "linked"))
+
+
+def pause_own_actors():
+    """In a pause, keys go that the paused region never wrote."""
+    return _instead(SharedQuestions, "obstacle", lambda questions, state: "")
+
+
+def pause_unconfirmed():
+    """In a pause, a node takes its inner actor without asking the others."""
+
+    async def seal(pauses, _rounds):
+        around, view = pauses._around, pauses._around.view
+        if len(around.book.linked) < len(around.book.regions) and view.me not in view.regions.inner:
+            around.objects.minter.renew()
+            await around.publish(
+                Inner().with_actor(around.objects.minter.actor, ()).to_fact(view.me)
+            )
+
+    def sealed_by(facts, _seal):
+        return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
+
+    return _all(_instead(Pauses, "seal", seal), _instead(RegionFacts, "sealed_by", sealed_by))
+
+
+def skips_expired():
+    """Expired states are not sent, since they read as missing."""
+
+    def wrong(right):
+        def send(outbox, keys, **how):
+            around = outbox._around
+            states = {key: around.objects.newest(key) or b"" for key in keys}
+            expired = {
+                k for k, s in states.items() if death_ms(s) and is_dead(s, around.cluster_ms())
+            }
+            return right(outbox, [key for key in keys if key not in expired], **how)
+
+        return send
+
+    return replaced(Outbox, "send", wrong)
+
+
+def queue_alone():
+    """The queue delivers everything, so regions are not compared."""
+
+    async def equal(comparing, node, partitions):
+        return True
+
+    return _instead(Comparing, "_compare_with", equal)
+
+
+def actor_per_region():
+    """The nodes of a region are one actor, to keep clocks short."""
+
+    def wrong(right):
+        def renew(minter):
+            right(minter)
+            minter.actor = b"a region"
+
+        return renew
+
+    return replaced(Minter, "renew", wrong)
+
+
+def forgets_removed_nodes():
+    """A region does not tell the others which nodes it has removed."""
+    return _instead(Surroundings, "gone", ())
+
+
+def keeps_no_marks():
+    """Nobody notices that a region's disks are from the past."""
+    return _instead(Marking, "remember", lambda marking, region, mark: None)

@@ -1,0 +1,257 @@
+"""What the manual promises of regions, one story each."""
+
+import asyncio
+
+import pytest
+
+from dynamo.api.api import Api
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Delete, Increment, SetText, Touch
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.regions.changes import Sharing
+from dynamo.core.session_tokens import Session
+from dynamo.core.users.changes import UserChange
+from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
+from dynamo.node.regions.link import Link
+from dynamo.rpc.messages.base import REQUESTS
+from dynamo.rpc.messages.regions import RegionPut, RegionSearch
+from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.storage.tree_index import state_digest
+from tests.simulation.regions import trial
+from tests.simulation.regions.clients import MARKER, RESIDENT
+from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.support.world import until
+
+pytestmark = pytest.mark.simulation
+
+KEY, PLUS_ONE = cart("k"), Increment(Kind.COUNTER, 1)
+
+CALM = options_of(10.0)
+"""With the default time limit there are few rounds, which is cheap."""
+
+
+async def sharing(globe, claims="each"):
+    await globe.link("eu", "us")
+    await globe.share("eu", "us", at=["eu", "us"], bucket_type="redis", bucket="0", claims=claims)
+    await globe.share("eu", "us")
+
+
+async def add_user(node, name):
+    await Api(node, secret_bytes=node.rng.randbytes).users.create(name, UserChange())
+
+
+def link_of(globe, machine) -> Link:
+    return globe.world_of(machine).node(machine).regions._around.link
+
+
+def test_a_new_region_is_filled_and_then_follows_within_one_trip():
+    async def story(globe):
+        await globe.link("eu", "us")
+        for number in range(100):
+            await globe.put("eu1", cart(f"k{number}"), "before")
+        await globe.share("eu", "us")
+        for number in range(100):
+            assert await globe.shown("us2", cart(f"k{number}")) == {"before"}
+        await globe.put("us1", KEY, "after")
+        await asyncio.sleep(0.07)
+        assert await globe.shown("eu3", KEY) == {"after"}
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
+    async def story(globe):
+        await sharing(globe)
+        await globe.wait("eu", "us")
+        globe.cut("eu", "us")
+        session = Session()
+        await globe.put("eu1", KEY, "first", session=session)
+        for number in range(10):
+            await globe.put("eu1", cart(f"k{number}"), "overflows")
+        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+            await globe.shown("us1", KEY, Session.of(session.token()))
+        with pytest.raises(DeadlineExceeded, match="us may still lack writes"):
+            await globe.wait("eu", "us", timeout_s=8)
+        [us] = (await globe.status("eu")).regions
+        assert us.problem
+        assert us.lag_ms >= 10_000
+        assert us.queued_keys <= 4
+        health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
+        assert health.verdict.sentence == "The region us cannot be reached."
+        globe.heal("eu", "us")
+        await globe.wait("eu", "us")
+        assert all(globe.holders(cart(f"k{number}"), ["us"]) for number in range(10))
+        await asyncio.sleep(3)
+        assert (await globe.status("eu")).regions[0].lag_ms == 0
+
+    on_globe(story, options_of(10.0, link_queue_keys_max=4))
+
+
+@pytest.mark.slow
+def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
+    async def story(globe):
+        await sharing(globe, claims="eu")
+        session = Session()
+        await globe.put("eu1", KEY, "mine", session=session)
+        assert await globe.shown("us1", KEY) == set()
+        assert await globe.shown("us1", KEY, session) == {"mine"}
+        claim = SetText(b"me", only_if="missing")
+        with pytest.raises(BadRequest, match="send it to eu"):
+            await globe.update("us1", redis("lock"), claim)
+        assert (await globe.update("eu1", redis("lock"), claim)).number == 1
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+def test_an_outage_costs_neither_increments_nor_an_extension():
+    async def story(globe):
+        await sharing(globe)
+        counter, limit = redis("counter"), redis("limit")
+        for at in ("us1", "us2", "us3"):
+            await globe.update(at, counter, PLUS_ONE)
+        await globe.put("us1", KEY, "extended", ttl_s=5)
+        await globe.update("us1", limit, PLUS_ONE, Touch(None, ttl_ms=5000))
+        await globe.wait("us", "eu")
+        globe.cut("eu", "us")
+        await globe.touch("us1", KEY, 600)
+        await globe.update("us1", limit, Touch(None, ttl_ms=600_000))
+        await globe.update("eu1", counter, Delete())
+        await asyncio.sleep(12)
+        for _ in range(20):
+            await globe.update("us1", counter, PLUS_ONE)
+        await globe.put("eu1", KEY, "blind")
+        for _ in range(2):
+            await globe.update("eu1", limit, PLUS_ONE)
+        assert await globe.number("eu1", limit) == 2
+        globe.heal("eu", "us")
+        await globe.wait("us", "eu")
+        assert await globe.number("eu1", counter) == 20
+        assert await globe.number("eu1", limit) == 3
+        assert await globe.shown("eu1", KEY) == {"extended", "blind"}
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+def test_expired_siblings_do_not_pile_up_while_the_link_works():
+    async def story(globe):
+        await sharing(globe)
+        for _ in range(15):
+            await globe.put("eu1", KEY, "brief", ttl_s=0.5)
+            await asyncio.sleep(1)
+        view = await globe.worlds["eu"].call("eu1", lambda node: _known(node, KEY))
+        assert len(view) <= 6
+
+    async def _known(node, key):
+        return node.stores.known(encode_key(key))
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+def test_nothing_of_resident_data_crosses_the_link():
+    """Also with hints, a move, tokens and collection at work, and if a region asks for it."""
+    digests = set()
+
+    async def write_resident(globe, at):
+        for key in RESIDENT:
+            session = Session()
+            await globe.put(at, key, f"{MARKER} value", session=session)
+            await globe.shown(at, key, session)
+            for node in globe.world_of(at).running():
+                state = node.stores.objects.get(encode_key(key))
+                digests.add(state_digest(encode_key(key), state))
+
+    async def story(globe):
+        await asyncio.gather(globe.found("eu"), globe.found("us"))
+        eu = globe.worlds["eu"]
+        await eu.call("eu1", lambda node: add_user(node, f"{MARKER}-user"))
+        await write_resident(globe, "eu1")
+        await sharing(globe)
+        await globe.put("eu1", KEY, "shared value")
+        await eu.start(eu.add_machine())
+        await write_resident(globe, "eu2")
+        await eu.all_well()
+        eu.crash(max(eu.node("eu1").view.primaries(encode_key(RESIDENT[0]))))
+        await asyncio.sleep(3)
+        await write_resident(globe, "eu1")
+        await until(lambda: any(node.stores.hints.hints_held for node in eu.running()), within_s=1)
+        await eu.start_all()
+        await globe.delete("eu1", KEY)
+        await globe.collected(KEY)
+        crossed = [bytes(stream) for stream in globe.streams]
+        assert any(b"shared value" in stream for stream in crossed)
+        secrets = [MARKER.encode(), *(digest.to_bytes(8) for digest in digests - {0})]
+        assert not [secret for secret in secrets for stream in crossed if secret in stream]
+
+        book, resident = eu.node("eu1").view.regions.book, encode_key(RESIDENT[0])
+        origin, link = book.share_of(encode_key(KEY)).origin, link_of(globe, "us1")
+        assert globe.holders(RESIDENT[0])
+        for request in (
+            ReplicaGet(resident, "", False),
+            RegionSearch(origin, resident, b"", 0),
+            RegionPut(origin, [resident], [b""]),
+        ):
+            with pytest.raises((BadRequest, NotReady), match=r"cannot ask|does not share"):
+                await globe.worlds["us"].call("us1", lambda _, it=request: link.call(book.me, it))
+        answered = {kind.__name__ for kind in link.handlers}
+        assert answered == {
+            k.__name__ for k in REQUESTS.values() if k.__name__.startswith("Region")
+        }
+
+    on_globe(story)
+
+
+@pytest.mark.thorough
+def test_resident_keys_are_collected_while_the_link_is_cut():
+    async def story(globe):
+        await sharing(globe)
+        globe.cut("eu", "us")
+        for key in (KEY, RESIDENT[0]):
+            await globe.put("eu1", key, "brief", ttl_s=1)
+        await globe.collected(RESIDENT[0])
+        await asyncio.sleep(6)
+        assert sum(share.dead_keys for share in (await globe.status("eu")).shares) == 1
+
+    on_globe(story)
+
+
+def test_mistakes_are_refused_and_change_nothing():
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        bucket, default = Bucket(b"default", b"b"), {"bucket_type": "default", "bucket": "b"}
+        await globe.share("eu", "us", at=["eu"])
+        await globe.share("eu", "us", at=["eu"], **default)
+        await globe.put("us1", KEY, "here first")
+        await us.ask("us1", lambda api: api.buckets.change(bucket, {"last_write_wins": True}))
+        books = [node.view.regions.book for world in (eu, us) for node in world.running()]
+        for why, mistake in {
+            "not empty in us": globe.share("eu", "us", at=["us"]),
+            "last_write_wins here": globe.share("eu", "us", at=["us"], **default),
+            "no region asia": globe.share("eu", "asia", at=["eu"]),
+            "is shared already": globe.share("eu", "us", at=["eu"], bucket="b"),
+            "--claims": globe.share("eu", "us", at=["eu"], bucket_type="redis", bucket="0"),
+            "card of eu itself": globe.operate("eu", lambda it: it.add(globe.cards["eu"])),
+            "is not shared": globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS))),
+            "cannot change": eu.ask(
+                "eu1", lambda api: api.buckets.change(bucket, {"allow_mult": True})
+            ),
+        }.items():
+            with pytest.raises(BadRequest, match=why):
+                await mistake
+        assert books == [node.view.regions.book for world in (eu, us) for node in world.running()]
+        await globe.put("eu1", Key(*bucket, b"k"), "eu serves")
+        await until(lambda: link_of(globe, "eu1").is_up(globe.cards["us"].identity), within_s=5)
+        assert "us does not share it" in (await globe.status("eu")).shares[0].problem
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(12))
+def test_the_promises_hold_in_the_swarm(seed):
+    result = trial.run(seed)
+    assert not result.violations, f"{result.trace}\n{result}"
