@@ -10,7 +10,7 @@ from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
 
@@ -146,6 +146,7 @@ class Databases:
     ) -> AsyncGenerator[list[bytes], None]:
         properties = self._node.properties.of(database)
         assert properties is not None, "require_usable has checked it"
+        self._node.view.regions.check_serves(encode_bucket(database))
         return self._node.listing.keys(
             database,
             properties.read_quorum(),

@@ -57,6 +57,8 @@ class Dumps:
             BadRequest: the selection is not valid, or its type is not active.
         """
         selection.encoded()
+        for prefix in self._view.regions.book.closed:  # it would lack keys
+            self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
         header = Header(
@@ -120,6 +122,9 @@ class Dumps:
                 pace.steps += len(encoded) // DECODED_BYTES_PER_STEP
                 if pace.is_due:
                     await pace.pause()
+            for key in given.keys if self._view.regions.book.prefixes else ():
+                self._view.regions.check_serves(key)
+                self._node.regions.channels.note_detached(key)
             outcomes = await self._node.restoring.page(
                 dict(zip(given.keys, states, strict=True)),
                 is_own=given.origin == self._origin,

@@ -75,6 +75,7 @@ class Queries:
         """
         self._view.require_level(3, "a query")
         properties = self._buckets.properties(*bucket)
+        self._view.regions.check_serves(query.bucket)
         terms = None if term_regex is None else TermFilter(term_regex)
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")

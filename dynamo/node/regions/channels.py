@@ -96,7 +96,7 @@ class Channels(Part):
                     outbox.note(key)
 
     def note_detached(self, key: bytes) -> None:
-        """It coordinates a write of a key without a copy of its own, so it cannot send that."""
+        """It writes or restores a key without a copy of its own, so it cannot send that."""
         now_s = self._around.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):
