@@ -130,13 +130,13 @@ class Regions(Part):
             self._tasks.repeat(partial(self._ping, region), "pinging a region")
 
     def _new_rounds(self, origin: bytes) -> SharedRounds:
-        around, lists = self._around, self._around.stores.deleted
+        around = self._around
 
         def is_needed() -> bool:
             book = around.book
             share = book.shares[origin]
             is_paused = any(region not in book.linked for region in book.others(share))
-            has_dead = self._config.tombstone_collection and lists.held + lists.expiring.held > 0
+            has_dead = any(collector.waiting_for[rounds] for collector in self._collectors)
             return has_dead or is_paused or share.stage is Stage.JOINING
 
         async def run() -> None:
