@@ -199,7 +199,8 @@ class Connection(asyncio.Protocol):
         """End after sending what was written; process nothing more."""
         self.flush()
         self._ended = True
-        if self._transport is not None:
+        # Closed twice, a TLS transport of Python 3.11.2 cannot be aborted any more.
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
     def abort(self) -> None:

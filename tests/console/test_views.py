@@ -4,8 +4,10 @@ import asyncio
 import re
 
 import pytest
+from msgspec import to_builtins
 from playwright.async_api import expect
 
+from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 from dynamo.errors import DynamoError
 from tests.cluster.harness import dynamo
 from tests.console.canned import thirty_nodes
@@ -135,3 +137,17 @@ async def test_nodes_stand_below_their_machines_and_a_dead_machine_is_one_row(ta
     await expect(names).to_have_text(["m2", *on_m2, "m3", "n23", "m5", "n30", "m1", "m4"])
     await tab.open("ring")
     await tab.shows(re.compile("Machine m2n2 .*n27 .*Machine m3"), ".ring")
+
+
+async def test_the_overview_of_a_region_shows_lag_and_shares(tab, client):
+    health = await client.health()
+    health["nodes"][0]["vitals"]["regions"]["name"] = "eu"
+    us = RegionStatus(name="us", state="linked", problem="no answer", lag_ms=90, queued_keys=12)
+    carts = ShareStatus(
+        bucket_type="carts", bucket="", among=["eu", "us"], claims="", stage="serving"
+    )
+    await tab.can("/admin/health", health)
+    await tab.can("/admin/regions", to_builtins(Regions(name="eu", regions=[us], shares=[carts])))
+    await tab.open("overview")
+    await tab.shows("unreachable, lag 90 ms, 12 keys queued")
+    await tab.shows("carts among eu and us")

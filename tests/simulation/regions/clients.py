@@ -65,11 +65,16 @@ class Clients:
         self._may_last, self._may_be_replaced = set(), set()
         self._increments_tried = self._texts = 0
         self._winners = defaultdict(list)
-        self._tokens = []
+        self._tokens, self._singles = [], []
 
     async def run(self, region, until_s):
         rng, world = self._rng, self._globe.worlds[region]
-        kinds = (self._write,) * 5 + (self._increment, self._member, self._claim, self._resident)
+        kinds = (self._write, self._single) * 3 + (
+            self._increment,
+            self._member,
+            self._claim,
+            self._resident,
+        )
         while self._now_s() < until_s:
             await asyncio.sleep(rng.expovariate(4))
             serving = [
@@ -113,6 +118,22 @@ class Clients:
             await globe.put(at, key, text, context, ttl_s=ttl_s)
             deeds.written |= {} if ttl_s else {text: self._now_s()}
         deeds.replaced |= {text: self._now_s() for text in texts - deeds.replaced.keys()}
+
+    async def _single(self, at, deeds):
+        """Write a new key, or delete one that any region has written; that leaves a tombstone."""
+        if len(self._singles) < 6:
+            self._singles.append(text := self._text())
+            self._keys.add(cart(text))
+            self._may_last.add(text)
+            await self._globe.put(at, cart(text), text)
+            deeds.written[text] = self._now_s()
+            return
+        text = self._singles.pop(self._rng.randrange(len(self._singles)))
+        shown, context = await self._globe.read(at, cart(text))
+        if shown:
+            self._may_be_replaced.add(text)
+            await self._globe.delete(at, cart(text), context)
+            deeds.replaced[text] = self._now_s()
 
     async def _increment(self, at, deeds):
         self._increments_tried += 1

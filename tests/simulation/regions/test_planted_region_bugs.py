@@ -30,7 +30,7 @@ FOUND_BY = {
     bugs.keeps_no_marks: stories.a_region_returns_on_old_disks,
 }
 
-QUICK = (stories.deleted_during_a_cut, stories.deleted_in_a_pause)
+ALWAYS = (stories.deleted_during_a_cut, stories.deleted_in_a_pause)
 
 
 def tell(story):
@@ -42,7 +42,11 @@ def tell(story):
 @pytest.mark.parametrize(
     "story",
     [
-        pytest.param(story, marks=() if story in QUICK else pytest.mark.slow, id=story.__name__)
+        pytest.param(
+            story,
+            marks=pytest.mark.slow if story in ALWAYS else pytest.mark.thorough,
+            id=story.__name__,
+        )
         for story in dict.fromkeys(FOUND_BY.values())
     ],
 )

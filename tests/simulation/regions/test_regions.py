@@ -59,7 +59,7 @@ def test_a_new_region_is_filled_and_then_follows_within_one_trip():
     on_globe(story, CALM)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
     async def story(globe):
         await sharing(globe)
@@ -88,7 +88,6 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
     on_globe(story, options_of(10.0, link_queue_keys_max=4))
 
 
-@pytest.mark.slow
 def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
     async def story(globe):
         await sharing(globe, claims="eu")
@@ -134,7 +133,7 @@ def test_an_outage_costs_neither_increments_nor_an_extension():
     on_globe(story, CALM)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_expired_siblings_do_not_pile_up_while_the_link_works():
     async def story(globe):
         await sharing(globe)
