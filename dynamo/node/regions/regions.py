@@ -13,7 +13,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.facts import MEMBER, Fact
+from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import is_node_id
@@ -112,6 +113,9 @@ class Regions(Part):
     def _on_fact(self, fact: Fact) -> None:
         if fact.name == NAME:
             self._follow_book()
+        elif fact.name[:1] == MEMBER and self._view.is_removed(decode_member(fact).node_id):
+            for channel in self.channels:  # the queue of that node is gone with it
+                channel.outbox.doubt(-math.inf, self._around.clock_s())
 
     def _follow_book(self) -> None:
         around, book = self._around, self._around.book

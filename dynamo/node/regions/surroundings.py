@@ -71,7 +71,7 @@ class Surroundings:
     @property
     def is_first(self) -> bool:
         """Whether this node does the jobs that one node of a region is enough for."""
-        return self.view.me == min(self.view.reachable)
+        return self.view.me == min(self.view.reachable, default=None)
 
     @property
     def gone(self) -> tuple[str, ...]:

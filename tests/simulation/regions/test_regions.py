@@ -254,3 +254,20 @@ def test_mistakes_are_refused_and_change_nothing():
 def test_the_promises_hold_in_the_swarm(seed):
     result = trial.run(seed)
     assert not result.violations, f"{result.trace}\n{result}"
+
+
+@pytest.mark.thorough
+def test_the_lag_is_unknown_after_a_node_is_removed_with_its_queue():
+    async def story(globe):
+        await sharing(globe)
+        await globe.wait("eu", "us")
+        await asyncio.sleep(5)
+        globe.cut("eu", "us")
+        await globe.put("eu3", KEY, "queued")
+        eu = globe.worlds["eu"]
+        eu.retire("eu3")
+        await eu.call("eu1", lambda node: node.removal.remove("eu3", even_if_up=True))
+        await asyncio.sleep(1)
+        assert (await globe.status("eu")).regions[0].lag_ms is None
+
+    on_globe(story, CALM)
