@@ -76,7 +76,12 @@ class Sandbox:
         if work.steps >= STEPS_MAX:
             raise Failure(TOO_LONG)
         self.compile(script.source, work)
-        keys, arguments = self._to_lua(script.keys, work), self._to_lua(script.arguments, work)
+        words = script.keys + script.arguments
+        size_bytes = sum(map(len, words)) + _ELEMENT_BYTES * len(words)
+        if size_bytes > BYTES_MAX:
+            raise Failure(_TOO_LARGE)
+        work.steps += size_bytes // _COPIED_BYTES_PER_STEP
+        keys, arguments = map(self._runtime.table_from, (script.keys, script.arguments))
         before, self._running = work.steps, (call, work)
         try:
             steps, failure, reply = self._run(

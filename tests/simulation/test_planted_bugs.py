@@ -14,7 +14,7 @@ from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
 from tests.planted import bugs as planted
-from tests.planted import query_bugs
+from tests.planted import query_bugs, script_bugs
 from tests.planted.bugs import Bug
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
@@ -27,6 +27,7 @@ from tests.simulation.support.plans import (
     draw_steady,
     with_small_limits,
 )
+from tests.simulation.support.redis_clients import Commands
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import follow
 from tests.simulation.support.world import Options, World
@@ -231,6 +232,17 @@ def test_a_union_of_the_replicas_answers_is_found_as_an_outdated_result() -> Non
 
 def test_a_query_of_one_replica_is_found_as_a_key_that_is_missing() -> None:
     check_found(query_bugs.asks_one_replica, "unfound", with_seekers)
+
+
+@pytest.mark.thorough
+def test_scripts_without_a_second_read_are_found_as_two_winners() -> None:
+    def change(plan: Plan) -> Plan:
+        plan = with_settings(with_quorums(plan, 2, sloppy=False), tombstone_collection=False)
+        plan = replace(plan, troubles=replace(plan.troubles, kinds=["split"], pause_s=60.0))
+        commands = Commands(styles=["multi"], pause_s=0.1, paused=0.5)
+        return replace(plan, commands=commands, mix=replace(plan.mix, clients=0), trouble_s=12.0)
+
+    check_found(script_bugs.scripts_never_decide, "winners", change)
 
 
 def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None:

@@ -9,7 +9,7 @@ from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.script_clients import COUNT, EXTEND, RELEASE, SWAP, evaluate
 from tests.simulation.test_promises import cut_off, paused_in_its_read, say, story
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 async def race(world, nodes, before, loser, *winners):

@@ -6,6 +6,8 @@ Nothing declares what a script is for, so its promise follows from the operation
 2. Increments and expiries commute. As long as it has made no others, it is a counter's update.
 3. Any other change may depend on what it has read, so the script has *decided*. That update has
    one winner, as SET NX has, and its texts are claims. So those of a loser replace no winner's.
+4. Of rival claims that are all pending, any may be about to win, whichever is shown. A script that
+   replaced them would remove that winner. So it is refused until one is confirmed or all have lost.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
 because a delete spares unseen dots, and an expiry belongs to the life in which it was named.
@@ -19,6 +21,7 @@ from typing import Final, Protocol, TypeAlias
 from dynamo.core.commands.command import Caller, Row, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
+from dynamo.core.datatypes.content import Text
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import (
     AddScores,
@@ -32,6 +35,8 @@ from dynamo.core.datatypes.operations import (
     Touch,
     has_one_winner,
 )
+from dynamo.core.datatypes.trees import is_pending
+from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
 from dynamo.core.steps import Steps
 from dynamo.core.users.permissions import Permission
@@ -50,6 +55,11 @@ TOO_LONG: Final = (
 )
 
 _SOURCES_BYTES_MAX: Final = 2**20
+_CONTESTED: Final = (
+    "TRYAGAIN the script had no effect: two nodes have written its key at the same time, and it is"
+    " not known yet whether one has won"
+)
+_CHECKED_FIELDS_PER_STEP: Final = 8
 _COMMAND_STEPS: Final = 16
 _COPIED_BYTES_PER_STEP: Final = 1024
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
@@ -150,14 +160,18 @@ class _Caller:
 
     def _apply(self, operation: Operation) -> Outcome:
         draft = self._draft
-        if draft.content is not None:
-            self.pace.steps += 1 + len(draft.content.root.text) // _COPIED_BYTES_PER_STEP
+        for entry in draft.content.root.entries if draft.content else ():
+            self.pace.steps += 1
+            if isinstance(entry, Text):
+                self.pace.steps += len(entry.text) // _COPIED_BYTES_PER_STEP
         if self.pace.steps > STEPS_MAX:
             raise Failure(TOO_LONG)
         self._only_counts &= _commutes(operation)
         may_decide = draft.claims_texts and not self._only_counts
         outcome: Outcome = Seen(draft.content, draft.now_ms)
         if type(operation) is not Look:
+            if may_decide and not self.has_decided:
+                self._require_no_rivals()
             self.undo = self.undo or draft.saved(self.pace)
             was_changed, draft.is_changed = draft.is_changed, False
             ranked, outcome = draft.ranked, draft.apply(operation)
@@ -166,6 +180,17 @@ class _Caller:
             draft.is_changed |= was_changed
         draft.claims_texts = True
         return outcome
+
+    def _require_no_rivals(self) -> None:
+        draft = self._draft
+        lost_ms = draft.read_at_ms - CLAIMED_MS - SETTLED_MS
+        for life in filter(None, (draft.content, *draft.expired)):
+            self.pace.steps += len(life.root.children) // _CHECKED_FIELDS_PER_STEP
+            for node in (life.root, *life.root.children.values()):
+                if len(node.entries) > 1:
+                    times_ms = [entry.time_ms for entry in node.entries if is_pending(entry)]
+                    if len(times_ms) > 1 and max(times_ms) > lost_ms:
+                        raise Failure(_CONTESTED)
 
 
 def _commutes(operation: Operation) -> bool:

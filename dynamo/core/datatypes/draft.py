@@ -67,6 +67,7 @@ class Draft:
         content: None while the key is missing.
         expired: the earlier lives of the key. Only what a client removes is removed from them.
         is_changed: whether there is anything to store.
+        read_at_ms: when the read before the update began.
         has_claims: whether it has made a `Claim`.
         claims_texts: each text is a claim, because it depends on what a script has read.
         ranked: how many members its operations have compared by their scores, or drawn from.
@@ -91,7 +92,7 @@ class Draft:
             now_ms: the cluster's time. It stands still during the update.
             context: see `Update`.
             level: of the cluster.
-            read_at_ms: when the read before the update began.
+            read_at_ms: by the cluster's time.
         """
         self.content = content
         self.expired = expired
@@ -100,7 +101,7 @@ class Draft:
         self._level = level
         self._dot = dot
         self._now_ms = now_ms
-        self._read_at_ms = read_at_ms
+        self.read_at_ms = read_at_ms
         self._context = context
 
     @property
@@ -325,7 +326,7 @@ class Draft:
         made = Claim if (is_claim or self.claims_texts) and self._level >= 3 else Text
         self.has_claims |= made is Claim
         # A claim dates from its read. A loser that was delayed then outranks no later claim.
-        at_ms = self._read_at_ms if made is Claim else self._now_ms
+        at_ms = self.read_at_ms if made is Claim else self._now_ms
         return made(*self._dot, max([at_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:

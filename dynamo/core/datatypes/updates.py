@@ -29,6 +29,7 @@ from dynamo.core.datatypes.operations import (
     has_one_winner,
 )
 from dynamo.core.datatypes.versions import LIVES_MAX, Version, first_expiry_ms, to_value
+from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.siblings import Siblings
 from dynamo.core.steps import Steps
@@ -47,6 +48,10 @@ RANKED_MAX = 2**19
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
 """The difference to `LATE_MS` allows for that between the times of two nodes."""
+
+CLAIMED_MS: Final = 3000
+"""A claim is acknowledged only so long after its read began. So one that a read finds pending
+`SETTLED_MS` later has lost."""
 
 _MEMBER_BYTES_MIN = 4  # encoded
 
@@ -79,7 +84,7 @@ class Updated(NamedTuple):
         results: one for each operation.
         has_won: an operation with one winner succeeded, as far as this state can tell.
         confirm: what to write if it has really won; None if it has made no claim.
-        due_ms: it extends a life, and must not be acknowledged after this instant.
+        due_ms: it extends a life or makes a claim, and must not be acknowledged after this instant.
     """
 
     state: Siblings
@@ -162,6 +167,8 @@ def state_after_update(
     if new is old and new is not None and old_at_ms is not None and old_at_ms < new.end_ms:
         due_ms = old_at_ms + LATE_MS
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
+    if confirm is not None:
+        due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
     after = state.write(actor, encode_value(value), replaced, floor)
     return Updated(after, results, has_won and update.confirms, confirm, due_ms)
 

@@ -17,6 +17,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.commands.scripts import sha_of
 from dynamo.core.ids import Key
 from tests.simulation.support.checks import Outcome
+from tests.simulation.support.links import Cut
 from tests.simulation.support.redis_clients import CHANGES_MAX, Error, RedisClients, _Key
 from tests.simulation.support.reference import Change
 
@@ -105,13 +106,15 @@ class ScriptClients(RedisClients):
         if not self._are_at_work:
             return
         async with asyncio.TaskGroup() as self._group:
+            self._trouble = self._group.create_task(asyncio.sleep(0))
             for step in self._rng.sample([self._count, self._swap, self._swap, self._lock], 2):
                 self._group.create_task(self._repeat(step, until_s))
 
-    async def _burst(self, name, step):
-        """Several clients at once. Some have a primary of their key paused in their middle."""
-        if self._rng.random() < self._commands.paused:
-            self._group.create_task(self._pause(name, step))
+    def _burst(self, name, step):
+        """Several clients at once. Some meet a paused primary, or two that both coordinate."""
+        if self._trouble.done() and self._rng.random() < self._commands.paused:
+            trouble = self._pause(name, step) if self._rng.random() < 0.3 else self._dispute(name)
+            self._trouble = self._group.create_task(trouble)
         for _ in range(self._rng.choice([1, 2, 3])):
             self._group.create_task(step())
 
@@ -122,22 +125,34 @@ class ScriptClients(RedisClients):
             self._loaded |= set() if isinstance(reply, Error) else {source}
         line = " ".join(map(str, (sha_of(source.encode()).decode(), 1, key, *arguments)))
         change, was_loaded = Change(line, began_s=self._world.true_s()), source in self._loaded
-        [reply] = await self._send(f"EVALSHA {line}")
+        owners = self._primaries(Key(*DATABASES[0], key.encode()))
+        node = self._rng.choice([*owners[:2], *owners[:2], None])
+        [reply] = await self._send(f"EVALSHA {line}", node=node)
         if was_loaded and str(reply).startswith("NOSCRIPT"):
             self._broken("loaded", key, source)
         self._note(change, reply, self._world.true_s())
         self.counts[f"scripts {change.outcome.value}"] += 1
         return change
 
+    async def _dispute(self, name):
+        """Cut the link between the first two primaries of a key, so that both coordinate."""
+        world, owners = self._world, self._primaries(Key(*DATABASES[0], name.encode()))[:2]
+        if len(owners) == 2:
+            for link in (owners, owners[::-1]):
+                world.network.cut(*link, Cut.REFUSE)
+            await asyncio.sleep(self._rng.uniform(1.0, 4.0))
+            for link in (owners, owners[::-1]):
+                world.network.heal(*link)
+
     async def _count(self):
         if not self._keys or len(self._keys[-1].reference.changes) >= CHANGES_MAX:
             name = f"limit{len(self._keys)}"
             self._keys.append(_Limit(name, "counter", self._commands, self._rng))
         key = self._keys[-1]
-        await self._burst(key.name, lambda: self._ask(key))
+        self._burst(key.name, lambda: self._ask(key))
 
     async def _swap(self):
-        if len(self._registers[-1].swaps) >= CHANGES_MAX:
+        if sum(one.is_acknowledged for _, one in self._registers[-1].swaps.values()) > CHANGES_MAX:
             self._registers.append(_Register(f"register{len(self._registers)}"))
         register = self._registers[-1]
 
@@ -147,7 +162,7 @@ class ScriptClients(RedisClients):
                 register.swaps[new] = old, Change(new, began_s=self._world.true_s())
                 register.swaps[new] = old, await self._run(SWAP, register.name, old, new)
 
-        await self._burst(register.name, swap)
+        self._burst(register.name, swap)
 
     async def _look(self, register):
         began_s = self._world.true_s()
@@ -158,7 +173,7 @@ class ScriptClients(RedisClients):
         return reply or "nil"
 
     async def _lock(self):
-        await self._burst("lock", self._hold)
+        self._burst("lock", self._hold)
 
     async def _hold(self):
         """Take the lock, extend it, and release it, also if it was not won, as Redlock does."""

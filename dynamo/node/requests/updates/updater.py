@@ -22,6 +22,7 @@ An update is never repeated, because an increment would count twice.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import lru_cache
 from operator import attrgetter
 from typing import Final
 
@@ -44,12 +45,16 @@ def quorums_for(
 ) -> tuple[ReadQuorum, WriteQuorum]:
     """What an update needs, if its client has asked for these quorums."""
     if any(map(has_one_winner, update.operations)):
-        majority = write.n // 2 + 1
-        read = replace(read, pr=max(read.pr, majority))
-        write = replace(write, pw=max(write.pw, majority))
+        read, write = _with_majorities(read, write)
     if not read.notfound_ok:  # a key that is nowhere is made
         read = replace(read, notfound_ok=True)
     return read, write
+
+
+@lru_cache(maxsize=64)
+def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, WriteQuorum]:
+    majority = write.n // 2 + 1
+    return replace(read, pr=max(read.pr, majority)), replace(write, pw=max(write.pw, majority))
 
 
 def begin_read(env: Environment, job: AnyJob) -> None:

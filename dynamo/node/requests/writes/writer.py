@@ -144,7 +144,7 @@ class Writer:
             job.results, job.clock = updated.results, clock_of(job.written)
             if updated.due_ms is not None and self._env.time.now_ms() > updated.due_ms:
                 job.error = _doubt(
-                    job, "the new expiry was stored only after the old one had passed"
+                    job, "it was stored too late: the old expiry had passed, or a claim took 3 s"
                 )
                 return
         if job.return_state and job.written:

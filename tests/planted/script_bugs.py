@@ -1,0 +1,20 @@
+"""Rules for scripts that look right. They are planted as the bugs of `bugs.py` are."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+
+from dynamo.node.requests.updates import scripting
+from tests.planted.replacing import replaced
+
+
+@contextmanager
+def scripts_never_decide() -> Iterator[None]:
+    """A script is acknowledged as an INCR is, whatever it has read."""
+
+    def wrong(right):
+        return lambda *arguments: replace(right(*arguments), number=0)
+
+    with replaced(scripting, "run_script", wrong):
+        yield

@@ -1,0 +1,48 @@
+"""What a script makes of claims that two coordinators have made at the same time."""
+
+from dynamo.core.commands.scripts import run_script
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.operations import Script, Update
+from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, Moment, state_after_update
+from dynamo.core.siblings import EMPTY
+from dynamo.core.users.permissions import Permission
+from dynamo.lua.sandbox import Sandbox
+
+SWAP = b"""if (redis.call('get', 'k') or '') ~= ARGV[1] then return 0 end
+    return ARGV[2] and redis.call('set', 'k', ARGV[2]) or redis.call('del', 'k')"""
+
+
+def update(state, actor, operation, read_at_ms, now_ms=None):
+    def run(*arguments):
+        return run_script(Sandbox(), *arguments)
+
+    moment = Moment(now_ms or read_at_ms, read_at_ms, 0, 3)
+    return state_after_update(state, actor * 8, 0, Update((operation,)), moment, 2**20, run)
+
+
+def swap(*arguments):
+    return Script(SWAP, (b"k",), arguments, tuple(Permission))
+
+
+def shown(*states):
+    return content_of(values_of(states[0].merge(states[1])), 0).value
+
+
+def test_a_loser_cannot_release_the_lock_of_a_winner_that_has_not_confirmed_yet():
+    winner, loser = update(EMPTY, b"a", swap(b"", b"A"), 1), update(EMPTY, b"b", swap(b"", b"B"), 2)
+    assert shown(winner.state, loser.state) == b"B"
+    both = winner.state.merge(loser.state)
+    release = update(both, b"b", swap(b"B"), 3)
+    assert release.results[0].packed.startswith(b"-TRYAGAIN")
+    assert shown(release.state, update(winner.state, b"a", winner.confirm, 4).state) == b"A"
+
+    too_late_ms = loser.due_ms + SETTLED_MS
+    assert winner.due_ms == 1 + CLAIMED_MS
+    assert update(both, b"b", swap(b"B"), too_late_ms).results[0].packed == b":1\r\n"
+
+
+def test_a_loser_that_was_delayed_does_not_outrank_what_followed_the_winner():
+    winner = update(EMPTY, b"a", swap(b"", b"A"), 10)
+    confirmed = update(winner.state, b"a", winner.confirm, 11).state
+    pending = update(confirmed, b"a", swap(b"A", b"A2"), 20).state
+    assert shown(pending, update(EMPTY, b"b", swap(b"", b"B"), 9, now_ms=30).state) == b"A2"
