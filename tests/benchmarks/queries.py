@@ -54,7 +54,7 @@ async def finding(client, keys, queries):
         "prefix": lambda user: bucket.list_keys(prefix=f"{user}:"),
         "term": lambda user: bucket.query("user_bin", user),
     }
-    for name, way in ways.items():
+    for name, way in [*ways.items()] * 3:  # the first round still pays for the load
 
         async def find(_, way=way):
             assert len([key async for key in way(f"u{rng.randrange(keys // 10)}")]) == 10
