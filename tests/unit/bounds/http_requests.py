@@ -176,6 +176,8 @@ def _bodies(schema, size_bytes):
 
 def _inflated(schema, size_bytes, depth):
     """Named documents of a schema, each with one part of about this size."""
+    if schema is False:  # no further items
+        return
     if "$ref" in schema:
         schema = _SCHEMAS[schema["$ref"].rpartition("/")[2]]
     if not depth:
