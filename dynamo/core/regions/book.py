@@ -52,7 +52,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
         identity: of the region.
         cluster: the name of its cluster, which the certificates of its nodes have.
         partitions: of its cluster.
-        addresses: `host:port` of some of its nodes. Any of them serves for the whole region.
+        addresses: the `host:port` of some of its nodes. Any of them serves for the whole region.
         authority: in PEM, the issuers of its nodes' certificates; "" without TLS.
     """
 

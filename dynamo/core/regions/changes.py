@@ -37,7 +37,7 @@ class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     Attributes:
         name: of the region.
-        addresses: for the card, if other regions cannot dial those that the nodes advertise.
+        addresses: those for the card, if other regions cannot dial those that the nodes advertise.
     """
 
     name: Name
@@ -62,8 +62,8 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Shares a bucket type, or one of its buckets.
 
     Attributes:
-        bucket_type: "default" for buckets without a type.
-        bucket: "" for all buckets of the type.
+        bucket_type: its name; "default" for buckets without a type.
+        bucket: empty for all buckets of the type.
         among: the names of its regions, with this one; empty to end the share.
         claims: the region that decides claims, or "each"; "" if none may.
     """

@@ -31,7 +31,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         bucket_type: its name.
-        bucket: "" for all buckets of the type.
+        bucket: empty for all buckets of the type.
         among: the names of its regions.
         claims: the region that decides claims, or "each"; "" if none may.
         stage: clients get 503 until it is "serving".
