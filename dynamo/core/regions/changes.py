@@ -86,7 +86,8 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 def prefix_of(bucket: Bucket) -> bytes:
     """The prefix of the encoded keys of a bucket, or of a type if the bucket has no name."""
-    return encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)
+    encoded = encode_bucket(Bucket(bucket.bucket_type, bucket.bucket or b"any"))  # checks lengths
+    return encoded if bucket.bucket else type_prefix(bucket.bucket_type)
 
 
 def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
