@@ -63,7 +63,9 @@ _SHOW = "local function show(r) return {type(r), type(r) == 'table' and (r.err o
 
 
 def as_in_redis(words):
-    """Here a SET NX whose expiry has passed never succeeds."""
+    """Here a SET NX whose expiry has passed never succeeds, and the score -0 is 0."""
+    if words[0].startswith("z"):
+        return ["0" if word == "-0" else word for word in words]
     is_absolute = words[0] == "set" and {"EXAT", "PXAT"} & set(words)
     return [word for word in words if not (is_absolute and word.upper() == "NX")]
 
