@@ -35,7 +35,7 @@ def regions(seen: Evidence) -> Iterator[Finding]:
 
 
 def _of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]:
-    lately = "recent writes" if one.lag_ms is None else f"the writes of {one.lag_ms / 1000:,.0f} s"
+    lately = f"the writes of {lag_s:,} s" if (lag_s := (one.lag_ms or 0) // 1000) else "new writes"
     wait = f"Yes: requests do not wait for it. But {lately} would be lost with {report.name}."
     if one.state == "paused":
         resume = f"When it is back, run `dynamo region resume {one.name}`."

@@ -12,7 +12,16 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
-from dynamo.core.regions.book import ADDRESSES_MAX, LEVEL, Book, Card, RegionId, Share, decode_as
+from dynamo.core.regions.book import (
+    ADDRESSES_MAX,
+    LEVEL,
+    Book,
+    Card,
+    RegionId,
+    Share,
+    Stage,
+    decode_as,
+)
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, UnknownBucketType
@@ -175,7 +184,7 @@ class Operating(Part):
         return next((share for share in shares if share.prefix == prefix), None)
 
     async def wait(self, asked: Awaited) -> Regions:
-        """Wait until a region has all that was acknowledged here before.
+        """Wait until a region serves all that was acknowledged here before.
 
         Raises:
             DeadlineExceeded: it has not in time.
@@ -184,19 +193,25 @@ class Operating(Part):
             changes.other_region(self._around.book, asked.region),
             self._around.clock_s(),
         )
-        if not self._channels.to(region):
-            raise BadRequest(f"nothing is shared with {asked.region}")
-        while left := [
-            c.flushing for c in self._channels.to(region) if not c.flushing.has_flushed(since_s)
-        ]:
+        while obstacle := await self._obstacle(region, asked.region, since_s):
             if self._around.clock_s() > since_s + asked.timeout_s:
-                why = left[0].obstacle or "the comparison has not ended"
-                raise DeadlineExceeded(
-                    f"{asked.region} may still lack writes: {why}", definite=True
-                )
+                why = f"{asked.region} may still lack writes: {obstacle}"
+                raise DeadlineExceeded(why, definite=True)
             await asyncio.sleep(POLL_S)
-        changes.other_region(self._around.book, asked.region)  # it may have been removed
         return await self.status()
+
+    async def _obstacle(self, region: RegionId, name: str, since_s: float) -> str:
+        """Why a region does not serve all that was acknowledged before a time; "" if it does."""
+        if not (channels := self._channels.to(region)):
+            raise BadRequest(f"nothing is shared with {name}")
+        if left := [one.flushing for one in channels if not one.flushing.has_flushed(since_s)]:
+            return left[0].obstacle or "the comparison has not ended"
+        try:
+            shares = (await self._around.link.call(region, RegionShares())).shares
+        except DynamoError as error:
+            return str(error)
+        is_filled = all(decode_as(one, Share).stage is Stage.SERVING for one in shares)
+        return "" if is_filled else "it is still being filled"
 
 
 def _checked(addresses: list[str]) -> tuple[str, ...]:
