@@ -12,6 +12,7 @@ from dynamo.core.regions.changes import Sharing
 from dynamo.core.session_tokens import Session
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
+from dynamo.node.membership.cluster_time import REPAIR_S
 from dynamo.node.regions.link import Link
 from dynamo.rpc.messages.base import REQUESTS
 from dynamo.rpc.messages.regions import RegionPut, RegionSearch
@@ -103,10 +104,11 @@ def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
     on_globe(story, CALM)
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_an_outage_costs_neither_increments_nor_an_extension():
     async def story(globe):
         await sharing(globe)
+        await asyncio.sleep(REPAIR_S)  # until then, no write drops an expired sibling
         counter, limit = redis("counter"), redis("limit")
         for at in ("us1", "us2", "us3"):
             await globe.update(at, counter, PLUS_ONE)
@@ -137,6 +139,7 @@ def test_an_outage_costs_neither_increments_nor_an_extension():
 def test_expired_siblings_do_not_pile_up_while_the_link_works():
     async def story(globe):
         await sharing(globe)
+        await asyncio.sleep(REPAIR_S)
         for _ in range(15):
             await globe.put("eu1", KEY, "brief", ttl_s=0.5)
             await asyncio.sleep(1)
