@@ -39,8 +39,11 @@ def release(request):
 
 @pytest.fixture
 def old(release, tmp_path_factory):
+    return built(release, tmp_path_factory.mktemp("release"))
+
+
+def built(release, home):
     """The command of the release, built from the history. `-I` keeps it from this checkout."""
-    home = tmp_path_factory.mktemp("release")
     root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
     pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
     subprocess.run(pack, cwd=root, check=True)

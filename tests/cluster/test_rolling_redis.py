@@ -1,0 +1,111 @@
+"""Counters, hashes, leases and TTLs stay right while nodes of 0.2.0 are upgraded, and after."""
+
+import asyncio
+import itertools
+import time
+from collections import Counter
+
+import pytest
+from redis import RedisError
+from redis.asyncio import Redis
+
+from tests.cluster.harness import eventually, free_base_port
+from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, built, upgrade, whole
+
+pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
+
+LONG_S = 3600
+
+
+class Writer:
+    """Writes through the nodes in turn, and knows what each key may hold."""
+
+    def __init__(self, ports):
+        self.clients = [Redis(port=port, host="127.0.0.1", retry=None) for port in ports]
+        self.sent, self.acknowledged = Counter(), Counter()
+        self.rounds, self.wrong = [], []
+
+    async def run(self):
+        for number in itertools.count():
+            one, other = (self.clients[(number + step) % 3] for step in (0, 1))
+            try:
+                await self._round(number, one, other)
+            except RedisError:
+                await asyncio.sleep(0.05)
+            else:
+                self.rounds.append(number)
+
+    async def _round(self, number, one, other):
+        for name, increment in ("count", one.incr), ("hash", lambda key: other.hincrby(key, "n")):
+            self.sent[name] += 1
+            await increment(name)
+            self.acknowledged[name] += 1
+        await one.hset("hash", f"f{number}", number)
+        await other.expire("hash", LONG_S)
+        await one.set(f"long{number}", number, ex=LONG_S)
+        await other.incr(f"long{number}")
+        await other.set(f"short{number}", number, px=50)
+        won = [
+            await client.set(f"lease{number}", at, nx=True, ex=LONG_S)
+            for at, client in enumerate((one, other))
+        ]
+        if won != [True, None]:
+            self.wrong.append((number, won))
+
+    async def goes_on(self):
+        wanted = len(self.rounds) + 20
+
+        async def has_written():
+            return len(self.rounds) >= wanted
+
+        await eventually(has_written, within_s=60, what="twenty further rounds")
+
+    async def check(self, client, began_s):
+        counted = {"count": await client.get("count"), "hash": await client.hget("hash", "n")}
+        for name, number in counted.items():
+            assert self.acknowledged[name] <= int(number) <= self.sent[name]
+        fields = await client.hgetall("hash")
+        for number in self.rounds:
+            names = [f"{kind}{number}" for kind in ("long", "short", "lease")]
+            assert await client.mget(names) == [b"%d" % (number + 1), None, b"0"]
+            assert fields[b"f%d" % number] == b"%d" % number
+            for name in "hash", names[0], names[2]:
+                assert LONG_S - (time.monotonic() - began_s) - 1 < await client.ttl(name) <= LONG_S
+
+
+async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(
+    tmp_path, tmp_path_factory
+):
+    old = built(Release("12f5cc1", "0.2.0"), tmp_path_factory.mktemp("release"))
+    base_port = free_base_port(9)
+    nodes, ports = (
+        [Node(tmp_path, base_port, n) for n in range(3)],
+        range(base_port + 6, base_port + 9),
+    )
+    for node, port in zip(nodes, ports, strict=True):
+        node.settings.write_text(f"{node.settings.read_text()}redis_port = {port}\n")
+    writer, began_s = Writer(ports), time.monotonic()
+    try:
+        await asyncio.gather(*(node.start(old) for node in nodes))
+        await whole(nodes)
+        writing = asyncio.create_task(writer.run())
+        for node, program in [*((node, NEW) for node in nodes), (nodes[0], old), (nodes[0], NEW)]:
+            await writer.goes_on()
+            await node.stop()
+            await node.start(program)
+            await whole(nodes)
+        assert await upgrade(nodes[1]) == (0, "")
+        await writer.goes_on()
+        writing.cancel()
+        await asyncio.wait([writing])
+        await eventually(lambda: gone(writer), within_s=5, what="the last short TTL is over")
+        await writer.check(writer.clients[2], began_s)
+    finally:
+        await asyncio.gather(*(client.aclose() for client in writer.clients))
+        await asyncio.gather(*(node.stop() for node in nodes))
+    assert writer.wrong == []
+    assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
+
+
+async def gone(writer):
+    return not await writer.clients[0].exists(f"short{writer.rounds[-1]}")
