@@ -51,6 +51,7 @@ def whole_file(path: Path) -> Iterator[BinaryIO]:
         except BlockingIOError:
             raise click.ClickException(f"another command is writing {partial}") from None
         partial.stat()  # a command that held the lock until now has renamed it
+        os.fchmod(out.fileno(), 0o600)  # also if it was there before
         yield out
         out.flush()
         flush(out.fileno())

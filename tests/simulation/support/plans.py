@@ -156,7 +156,9 @@ def _with_commands(rng: random.Random, plan: Plan) -> Plan:
     )
     cluster = plan.options.cluster
     cluster = replace(cluster, bucket_types={**cluster.bucket_types, **SLIDING})
-    if commands.paused:  # or a paused update would be dropped before it goes on
+    if (
+        commands.paused or "contest" in commands.styles
+    ):  # or a paused update would be dropped before it goes on
         cluster = replace(
             cluster, stragglers_s_max=rng.choice([cluster.stragglers_s_max, 5.0, 5.0])
         )

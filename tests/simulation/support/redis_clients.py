@@ -47,7 +47,7 @@ SORTED = {
 
 _STEPS = STYLES | SORTED
 
-ALONE = ("sliding", "rename", "multi", "scan")
+ALONE = ("sliding", "rename", "multi", "scan", "contest")
 """Styles that are methods of `RedisClients`."""
 
 SLIDING = {"sliding": {"allow_mult": True, "sloppy_quorum": True}}
@@ -341,13 +341,15 @@ class RedisClients:
 
     async def _ask(self, key):
         """A read, a change, or both as a pipeline."""
-        choice, began_s = self._rng.random(), self._world.true_s()
-        if choice < 0.3 or len(key.reference.changes) >= CHANGES_MAX:
+        if (choice := self._rng.random()) < 0.3 or len(key.reference.changes) >= CHANGES_MAX:
             await self._read(key)
-            return
+        else:
+            await self._change(key, then_reads=choice > 0.8)
+
+    async def _change(self, key, node=None, *, then_reads=False):
         lines, change = key.draw()
-        change.began_s = began_s
-        replies = await self._send(*lines, *[key.read] * (choice > 0.8))
+        change.began_s = began_s = self._world.true_s()
+        replies = await self._send(*lines, *[key.read] * then_reads, node=node)
         ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
@@ -390,6 +392,32 @@ class RedisClients:
             )
 
     # -- styles with rules of their own ------------------------------------------------------------
+
+    async def _contest_once(self):
+        """A new key is changed at its first primary, which is paused, and then at another."""
+        world, rng = self._world, self._rng
+        style = rng.choice(
+            ["lease", "field", *(one for one in self._commands.styles if one in STYLES)]
+        )
+        key = _Key(f"{style}{len(self._keys)}", style, self._commands, rng)
+        self._keys.append(key)
+        if len(owners := self._primaries(Key(*DATABASES[0], key.name.encode()))) < 2:
+            return
+        machine, asking = (
+            world.machines[owners[0]],
+            asyncio.create_task(self._change(key, owners[0])),
+        )
+        await asyncio.sleep(rng.choice([0.0001, 10 ** rng.uniform(-4, -1.3)]))
+        if (process := machine.process) is not None and not machine.frozen:
+            world.freeze(machine.name)
+            await asyncio.sleep(rng.uniform(1.0, 3.0))
+            await self._change(key, owners[1])
+            if machine.process is process:
+                world.thaw(machine.name)
+        await asking
+        await asyncio.sleep(0.1)
+        await self._read(key)
+        await asyncio.sleep(rng.uniform(0.0, 4.0))
 
     async def _multi_once(self):
         """Time stands still within an EXEC, and a TTL runs from when it takes effect."""

@@ -40,6 +40,8 @@ def _record(struct: type, description: str, *required: str, **narrower: Json) ->
         field.pop("default", None)
         if field["type"] in ("integer", "number"):
             field["minimum"] = 0
+        if (item := field.get("items")) and item.pop("prefixItems", None):
+            item["items"] = TEXT  # the tuples have only texts, and few tools know `prefixItems`
         field = narrower.get(name, field)
         fields[name] = of(_MEANINGS[name], field) if name in _MEANINGS else field
     return record(description, {name: fields.pop(name) for name in required}, **fields)
