@@ -1,0 +1,244 @@
+"""Changes the entries of a key under the dot of one update. `draft.py` has the key as a whole."""
+
+from collections.abc import Callable, Iterable
+
+from msgspec.structs import replace
+
+from dynamo.core.datatypes import hyperloglog, sorted_sets
+from dynamo.core.datatypes.content import (
+    NUMBERS,
+    Claim,
+    Content,
+    Kind,
+    Node,
+    Run,
+    Sketch,
+    Text,
+)
+from dynamo.core.datatypes.operations import (
+    AddScores,
+    Assign,
+    Path,
+    Pop,
+    Refusal,
+    Remove,
+    Result,
+    Scores,
+    Trim,
+)
+from dynamo.core.datatypes.trees import has_removed
+from dynamo.core.ids import Dot
+from dynamo.core.siblings import Context
+
+PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
+
+
+class Refused(Exception):
+    """Has the `Refusal` and the reason as its arguments."""
+
+
+class Editor:
+    """A key's content while one update changes it.
+
+    Attributes:
+        content: None while the key is missing.
+        expired: the earlier lives of the key. Only what a client removes is removed from them.
+        is_changed: whether there is anything to store.
+        read_at_ms: when the read before the update began.
+        has_claims: whether it has made a `Claim`.
+        claims_texts: each text is a claim, because it depends on what a script has read.
+        ranked: how many members its operations have compared by their scores, or drawn from.
+    """
+
+    def __init__(
+        self,
+        content: Content | None,
+        expired: list[Content],
+        dot: Dot,
+        now_ms: int,
+        context: Context | None,
+        level: int,
+        read_at_ms: int,
+    ) -> None:
+        """Begin with `content` and `expired`, which are changed in place.
+
+        Args:
+            content: the join of the key's siblings.
+            expired: oldest first.
+            dot: of the update, for all entries that it makes.
+            now_ms: the cluster's time. It stands still during the update.
+            context: see `Update`.
+            level: of the cluster.
+            read_at_ms: by the cluster's time.
+        """
+        self.content = content
+        self.expired = expired
+        self.is_changed = self.has_claims = self.claims_texts = False
+        self.ranked = 0
+        self._level = level
+        self._dot = dot
+        self._now_ms = now_ms
+        self.read_at_ms = read_at_ms
+        self._context = context
+
+    @property
+    def dot(self) -> Dot:
+        """Of the update."""
+        return self._dot
+
+    @property
+    def now_ms(self) -> int:
+        """The time of the update."""
+        return self._now_ms
+
+    # -- entries ---------------------------------------------------------------------------------
+
+    def _increment(self, kind: Kind, by: int, path: Path) -> int:
+        node = self._find(kind, path)
+        number = node.number
+        if number is None:
+            raise Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
+        # A run can span twice the range of a value, so a full one is followed by a new one.
+        runs = [one for one in node.entries if type(one) is Run and one.actor == self._dot.actor]
+        if all(one.counter != self._dot.counter for one in runs):
+            runs.append(Run(*self._dot, 0, 0))
+        run = next((one for one in runs if one.total + by in NUMBERS), None)
+        if number + by not in NUMBERS or run is None:
+            raise Refused(Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits")
+        others = [entry for entry in node.entries if entry is not run]
+        longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
+        self._make(kind, path).entries = (*others, longer)
+        return number + by
+
+    def _assign(self, assign: Assign) -> int:
+        old, is_claim = self._find(assign.kind, assign.path).children, assign.only_if_missing
+        fields = {
+            name: Node((self._text(text, old.get(name) or Node(), is_claim=is_claim),))
+            for name, text in assign.texts.items()
+            if not (is_claim and name in old)
+        }
+        return self._put(assign.kind, assign.path, fields)
+
+    def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
+        """A text that is later than the one it replaces, and so than those which that one hid."""
+        times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
+        made = Claim if (is_claim or self.claims_texts) and self._level >= 3 else Text
+        self.has_claims |= made is Claim
+        # A claim dates from its read. A loser that was delayed then outranks no later claim.
+        at_ms = self.read_at_ms if made is Claim else self._now_ms
+        return made(*self._dot, max([at_ms, *times_ms]), text)
+
+    def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
+        """Replace children. Returns how many did not exist."""
+        old = self._find(kind, path).children
+        count = sum(name not in old for name in new)
+        if new:
+            self._make(kind, path).children.update(new)
+        return count
+
+    def _observe(self, members: Iterable[bytes], precision: int) -> None:
+        node = self._make(Kind.HLL)
+        sketches = [entry for entry in node.entries if type(entry) is Sketch]
+        first, *others = sketches or [Sketch(*self._dot, b"")]
+        registers = hyperloglog.added(first.registers, members, precision)
+        node.entries = (replace(first, registers=registers), *others)
+
+    def _remove(self, remove: Remove) -> int:
+        children = self._find(remove.kind, remove.path).children
+        for name in remove.names if remove.must_exist else ():
+            if name not in children:
+                shown = name.decode(errors="replace")
+                raise Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
+        present = [name for name in dict.fromkeys(remove.names) if name in children]
+        for life in (*self.expired, self.content):
+            if life is not None and life.kind is remove.kind:
+                self._remove_from(life.root, remove.path, remove.names)
+        self.expired = [life for life in self.expired if life.root.exists]
+        if self.content is not None and not self.content.root.exists:
+            self.content = None
+        return sum(name not in children for name in present)
+
+    def _remove_from(self, node: Node, path: Path, names: Iterable[bytes]) -> None:
+        """Remove children of the node at a path, and the nodes on it of which nothing is left."""
+        if path:
+            if (child := node.children.get(path[0])) is not None:
+                self._remove_from(child, path[1:], names)
+                if not child.exists:
+                    del node.children[path[0]]
+            return
+        for name in names:
+            if name in node.children:
+                self.is_changed = True
+                if self._context is None or not _spare(node.children[name], self._context):
+                    del node.children[name]
+
+    # -- sorted sets, and pops -------------------------------------------------------------------
+
+    def _add_scores(self, adding: AddScores) -> Result:
+        new, result = sorted_sets.with_scores(self._find(Kind.ZSET).children, adding, self._dot)
+        if not adding.increments:  # an old score would be concurrent if its life is extended
+            self._remove_expired(lambda _: new)
+        self._put(Kind.ZSET, (), new)
+        return result
+
+    def _trim(self, trim: Trim) -> int:
+        names = sorted_sets.within(self._ranked(self._find(Kind.ZSET)), trim.span)
+        if isinstance(span := trim.span, Scores):
+            self._remove_expired(lambda root: sorted_sets.within(self._ranked(root), span))
+        return self._remove(Remove(Kind.ZSET, tuple(names)))
+
+    def _pop(self, pop: Pop) -> Result:
+        root = self._ranked(self._find(pop.kind))
+        names = sorted_sets.to_pop(root, pop, self._dot)
+        packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
+        return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
+
+    def _remove_expired(self, names_in: Callable[[Node], Iterable[bytes]]) -> None:
+        for life in self.expired:
+            if life.kind is Kind.ZSET:
+                self._remove_from(life.root, (), names_in(life.root))
+        self.expired = [life for life in self.expired if life.root.exists]
+
+    def _ranked(self, root: Node) -> Node:
+        self.ranked += len(root.children)
+        return root
+
+    # -- nodes -----------------------------------------------------------------------------------
+
+    def _find(self, kind: Kind, path: Path = ()) -> Node:
+        """The node at a path; an empty one if it is missing."""
+        if self.content is None:
+            return Node()
+        if self.content.kind is Kind.OBJECT:
+            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
+        if self.content.kind is not kind:
+            raise Refused(Refusal.WRONG_KIND, f"the key holds a {self.content.kind}, not a {kind}")
+        node = self.content.root
+        for name in path:
+            node = node.children.get(name) or Node()
+        return node
+
+    def _begin(self, kind: Kind, root: Node) -> Content:
+        """A new life, later than the one that it replaces and than the end of the expired ones."""
+        after_ms = [life.expires_at_ms or 0 for life in self.expired]
+        if self.content is not None:
+            after_ms.append(self.content.created_at_ms + 1)
+        self.content = Content(kind, root, max([self._now_ms, *after_ms]))
+        return self.content
+
+    def _make(self, kind: Kind, path: Path = ()) -> Node:
+        """The node at a path, for the caller to put something into."""
+        if self.content is None:
+            self._begin(kind, Node())
+        node = self._find(kind)
+        for name in path:
+            node = node.children.setdefault(name, Node())
+        self.is_changed = True
+        return node
+
+
+def _spare(node: Node, context: Context) -> bool:
+    """Remove from a node all that a context covers. Returns whether anything is left."""
+    node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
+    node.children = {name: child for name, child in node.children.items() if _spare(child, context)}
+    return node.exists
