@@ -161,7 +161,7 @@ class Epochs(Part):
     ) -> None:
         """Send a request. If the node is behind, it is told the placement, and asked again.
 
-        If it does not learn, `on_reply` gets `PlacementAhead`, up to `LEARN_S_MAX` late.
+        If it does not learn in time, `on_reply` gets `PlacementAhead`.
         """
         if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
             until_s = self._clock_s() + timeout_s
@@ -179,7 +179,16 @@ class Epochs(Part):
     ) -> None:
         if type(reply) is PlacementAhead and sends_left:
             again = partial(self._received, request, until_s, sends_left - 1, on_reply)
-            self._send_placement(node, partial(self._send_again, node, request, until_s, again))
+            waiting = [partial(self._send_again, node, request, until_s, again)]
+
+            def told(error: DynamoError | None) -> None:
+                timer.cancel()
+                if waiting:  # by the answer or by the timer, whichever is first
+                    waiting.pop()(error)
+
+            late = PlacementAhead(f"{node} did not learn the placement in time")
+            timer = asyncio.get_running_loop().call_at(until_s, told, late)
+            self._send_placement(node, told)
             return
         if type(reply) is PlacementPassed:
             self._catch_up(node, request)

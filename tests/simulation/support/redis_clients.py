@@ -219,18 +219,18 @@ class _Key:
         return f"SREM {{key}} {old}", {"removes": frozenset({f"{old}"})}
 
     def _zadd(self, n, *_):
-        return f"ZADD {{key}} {-1 - n} {n}", {"adds": frozenset({f"{n}"})}
+        return f"ZADD {{key}} {-1 - n} m{n}", {"adds": frozenset({f"m{n}"})}
 
     def _zincrby(self, n, *_):
         return f"ZINCRBY {{key}} {4**n} sum", {"adds": frozenset({f"{n}"})}
 
     def _zrem(self, n, *_):
         old = self._rng.randrange(n + 1)
-        return f"ZREM {{key}} {old}", {"removes": frozenset({f"{old}"})}
+        return f"ZREM {{key}} m{old}", {"removes": frozenset({f"m{old}"})}
 
     def _zremrange(self, n, *_):
         old = self._rng.randrange(n + 1)
-        removes = frozenset({f"{old}", f"{old + 1}"})
+        removes = frozenset({f"m{old}", f"m{old + 1}"})
         return f"ZREMRANGEBYSCORE {{key}} {-2 - old} {-1 - old}", {"removes": removes}
 
     def _zpopmin(self, *_):

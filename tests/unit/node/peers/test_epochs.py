@@ -1,5 +1,6 @@
 """How the side of a request that is behind learns the placement."""
 
+import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -38,6 +39,15 @@ class Sender(Replicas):
 async def test_a_node_that_is_still_behind_is_told_again_but_not_for_ever():
     assert Sender().ask(N2, AHEAD, Done(), AHEAD, Done(), Done()).replies == [Done()]
     assert Sender().ask(N2, *[AHEAD, Done()] * epochs.PLACEMENT_SENDS_MAX, AHEAD).replies == [AHEAD]
+
+
+async def test_a_request_waits_for_a_node_to_learn_only_until_its_deadline():
+    sender, answered = Sender(), asyncio.get_running_loop().create_future()
+    sender.epochs.send(N2, REQUEST, 0.001, lambda _, reply: answered.set_result(reply))
+    sender.answer(N2, AHEAD)
+    assert type(await asyncio.wait_for(answered, 5)) is PlacementAhead
+    sender.answer(N2, Done())
+    assert not sender.asked
 
 
 async def test_a_node_that_overtakes_its_teacher_is_asked_for_the_placement():
