@@ -27,7 +27,7 @@ class RedisSplit(Experiment):
     faults = "All links between n1 n2 and n3 n4 n5 are cut."
     must_hold = (
         "A GET shows every SET and INCR that was acknowledged before it, and none that was refused."
-        " At most one SET NX of a key succeeds."
+        " At most one SET NX of a key succeeds. So it is with scripts that count or lock."
     )
     predicted = "A key is served only on the side that has two of its primaries."
     expect = (as_the_ring_says,)

@@ -19,9 +19,18 @@ _DATABASES: Final = {"sessions": "0", "counters": "1", "locks": "2"}
 _LOCKS_PER_S: Final = 4
 """All clients compete for one lock, and turn to a new one this often."""
 
+_LOCK: Final = "return redis.call('EXISTS', KEYS[1]) == 0 and redis.call('SET', KEYS[1], ARGV[1])"
+_RATE_LIMIT: Final = (
+    "local count = redis.call('INCR', KEYS[1])"
+    " if count == 1 then redis.call('EXPIRE', KEYS[1], 3600) end return count"
+)
+
 
 class RedisClients(Workload):
-    """`sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX."""
+    """`sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX.
+
+    Half of the increments and of the attempts to lock are scripts, as libraries send them.
+    """
 
     def __init__(self, mode: Mode, *, name: str, keys: int) -> None:
         super().__init__(name, mode, keys=keys)
@@ -32,11 +41,13 @@ class RedisClients(Workload):
         value = f"{client.name}:{client.history.next_number(client.name)}"
         if self.name == "locks":
             key = self.keys[int(intended_s * _LOCKS_PER_S) % len(self.keys)]
-            command = f"SET {key} {value} NX"
+            command = rng.choice([f"SET {key} {value} NX", f'EVAL "{_LOCK}" 1 {key} {value}'])
         elif rng.random() < 0.5:
             command = f"GET {key}"
+        elif self.name == "counters":
+            command = rng.choice([f"INCR {key}", f'EVAL "{_RATE_LIMIT}" 1 {key}'])
         else:
-            command = f"INCR {key}" if self.name == "counters" else f"SET {key} {value}"
+            command = f"SET {key} {value}"
         is_read = command.startswith("GET")
         asked = client.history.invoke(
             client,
