@@ -3,7 +3,8 @@
 -- 1. A script reaches only the names in `globals`, and can change none of them. So it has no files,
 --    no Python and no `load`, and leaves nothing behind for the next one.
 -- 2. A hook counts its instructions. One instruction can copy or compare megabytes, so the hook
---    also reads the CPU clock.
+--    also reads the CPU clock. It counts whole hundredths of a second, so that usual scripts take
+--    the same steps on every machine. The rest is left to the next script.
 -- 3. No hook runs inside C. So each function of C here takes time in proportion to the memory in
 --    use at most; the others are written in Lua, have their arguments checked, or are left out.
 -- 4. The allocator bounds the memory. It must not fail while Python is on the stack, since Lua's
@@ -295,9 +296,9 @@ local function compile(source)
   return spent(), failure
 end
 
--- Also returns the line of the error, or the reply.
-local function run(source, keys, arguments, protocol, first_seed, steps_left)
-  steps, steps_max, began_s, aborted = 0, steps_left, clock(), nil
+-- Also returns the line of the error or the reply, and the time that its steps do not cover.
+local function run(source, keys, arguments, protocol, first_seed, steps_left, uncounted_s)
+  steps, steps_max, began_s, aborted = 0, steps_left, clock() - uncounted_s, nil
   globals.KEYS, globals.ARGV = keys, arguments
   maths.randomseed(first_seed)
   local ok, reply = xpcall(function()
@@ -311,9 +312,11 @@ local function run(source, keys, arguments, protocol, first_seed, steps_left)
   end)
   debug.sethook()
   globals.KEYS, globals.ARGV = nil, nil
-  if ok then return spent(), nil, reply end
-  if aborted or type(reply) ~= "table" then return spent(), aborted or TOO_LARGE, nil end
-  return spent(), reply[1], reply[2]
+  steps = spent()
+  uncounted_s = math.max(clock() - began_s - steps / STEPS_PER_10_MS / 100, 0)
+  if ok then return steps, nil, reply, uncounted_s end
+  if aborted or type(reply) ~= "table" then return steps, aborted or TOO_LARGE, nil, uncounted_s end
+  return steps, reply[1], reply[2], uncounted_s
 end
 
 return compile, run

@@ -43,9 +43,14 @@ _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,
 
 
 class Sandbox:
-    """An `Interpreter`."""
+    """An `Interpreter`.
+
+    Attributes:
+        uncounted_s: CPU time of earlier scripts that no steps cover yet; less than 10 ms.
+    """
 
     def __init__(self) -> None:
+        self.uncounted_s = 0.0
         self._runtime: Any = None
         self._compile: Any = None
         self._run: Any = None
@@ -82,10 +87,10 @@ class Sandbox:
             raise Failure(_TOO_LARGE)
         work.steps += size_bytes // _COPIED_BYTES_PER_STEP
         keys, arguments = map(self._runtime.table_from, (script.keys, script.arguments))
-        before, self._running = work.steps, (call, work)
+        before, left, self._running = work.steps, STEPS_MAX - work.steps, (call, work)
         try:
-            steps, failure, reply = self._run(
-                script.source, keys, arguments, script.protocol, seed, STEPS_MAX - before
+            steps, failure, reply, self.uncounted_s = self._run(
+                script.source, keys, arguments, script.protocol, seed, left, self.uncounted_s
             )
         except lua51.LuaError:  # it has no memory left to handle its error
             steps, failure, reply = STEPS_MAX, _TOO_LARGE.encode(), None

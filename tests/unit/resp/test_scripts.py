@@ -127,3 +127,13 @@ async def test_a_multi_cannot_multiply_a_long_script():
         runs = [("EVALSHA", sha(source), 1, "k", 1)] * 40
         assert (await at.talk.pipeline(("MULTI",), *runs, ("EXEC",)))[-1].code == "UNSUPPORTED"
         assert await at.talk.ask("GET", "k") is None
+
+
+async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
+    """Each is too short for the clock of a script, and its work is done in C."""
+    script = ("EVAL", "local s = ('x'):rep(1e5) for i = 1, 6 do s:upper() end", 1, "k")
+    async with door() as at:
+        *_, replies = await at.talk.pipeline(("MULTI",), *[script] * 1000, ("EXEC",))
+        assert replies[0] is None
+        assert "takes too long" in replies[-1]
+        assert await at.talk.ask(*script) is None

@@ -47,4 +47,4 @@ class Scripting:
         self._turn_steps += 1 + steps
 
     def _begin_turn(self) -> None:
-        self._turn_steps = 0
+        self._turn_steps, self._sandbox.uncounted_s = 0, 0.0
