@@ -57,6 +57,7 @@ def fetched(client: Client, words: Words, check: Awaitable[None] | None) -> Awai
         if check is not None:
             await check
         scripts.require_usable()
+        client.api.logins.count(client.credentials, client.origin, 1)  # it reads a key
         await scripts.fetch([sha], TIMEOUT_S / 4)
 
     return fetch() if scripts.cached(sha) is None else check

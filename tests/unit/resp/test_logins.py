@@ -174,6 +174,13 @@ async def test_a_script_without_a_key_counts_for_the_rate_limit(around):
         assert (code(replies[len(commands) - 1]), code(replies[-1])) == (None, "TRYAGAIN")
 
 
+async def test_the_search_for_an_unknown_script_counts_for_the_rate_limit():
+    async with door(logins="required") as at:
+        await at.talk.ask("AUTH", *await user(at, "web", [Permission.SCRIPT], requests_per_s=1))
+        replies = await at.talk.pipeline(*[("EVALSHA", "0" * 40, 0)] * 20)
+        assert (code(replies[0]), code(replies[-1])) == ("NOSCRIPT", "TRYAGAIN")
+
+
 async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch):
     async def overloaded(*_):
         raise Overloaded("too many passwords are being checked")
