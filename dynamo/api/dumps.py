@@ -19,6 +19,7 @@ from dynamo.core.dumps.contents import (
     Selection,
 )
 from dynamo.core.dumps.states import Outcome, each_checked
+from dynamo.core.regions.book import overlap
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, Overloaded, UnknownBucketType
 from dynamo.node.node import Node
@@ -56,9 +57,10 @@ class Dumps:
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
         """
-        selection.encoded()
-        for prefix in self._view.regions.book.closed:  # it would lack keys
-            self._view.regions.check_serves(prefix)
+        wanted = selection.encoded()
+        for prefix in self._view.regions.book.closed:
+            if overlap(prefix, wanted):  # it would lack keys
+                self._view.regions.check_serves(prefix)
         if not (entries := entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
         header = Header(

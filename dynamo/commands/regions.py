@@ -23,8 +23,18 @@ CARD_BYTES_MAX: Final = 64 * 1024
 
 _T = TypeVar("_T")
 
-_type = click.option("--type", "bucket_type", help="The bucket type.  [default: default]")
-_bucket = click.option("--bucket", default="", help="One bucket of it; by default all.")
+
+def _not_empty(_ctx: click.Context, _param: click.Parameter, name: str | None) -> str:
+    """An unset variable of the shell must not share a whole type."""
+    if name == "":
+        raise click.BadParameter("it is empty: give a name, or leave the option out")
+    return name or ""
+
+
+_type = click.option(
+    "--type", "bucket_type", callback=_not_empty, help="The bucket type.  [default: default]"
+)
+_bucket = click.option("--bucket", callback=_not_empty, help="One bucket of it; by default all.")
 _other = click.argument("name", callback=region_name)
 
 
@@ -78,7 +88,7 @@ def add(urls: list[str], file: BinaryIO) -> None:
     )
 
 
-def _shared(bucket_type: str | None, bucket: str) -> str:
+def _shared(bucket_type: str, bucket: str) -> str:
     if not (bucket_type or bucket):
         raise click.UsageError("give --type, --bucket, or both")
     return bucket_type or "default"
@@ -103,9 +113,7 @@ def _shared(bucket_type: str | None, bucket: str) -> str:
     help="Who decides SET NX and the like: one region, and the others refuse them; or each region"
     " for itself. Required for Redis databases.",
 )
-def share(
-    urls: list[str], bucket_type: str | None, bucket: str, among: list[str], claims: str
-) -> None:
+def share(urls: list[str], bucket_type: str, bucket: str, among: list[str], claims: str) -> None:
     """Share a bucket or a bucket type, or change its regions.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
@@ -121,7 +129,7 @@ def share(
 @asks_nodes
 @_type
 @_bucket
-def unshare(urls: list[str], bucket_type: str | None, bucket: str) -> None:
+def unshare(urls: list[str], bucket_type: str, bucket: str) -> None:
     """Stop sharing a bucket or a bucket type. What has crossed stays where it is."""
     named = _shared(bucket_type, bucket)
     here = _ask(urls, lambda regions: regions.share(named, bucket, among=())).name

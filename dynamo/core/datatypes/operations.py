@@ -340,6 +340,11 @@ def has_one_winner(operation: Operation) -> bool:
     return False
 
 
+def may_claim(operation: Operation) -> bool:
+    """Whether this has one winner, and can change the key."""
+    return has_one_winner(operation) and not (type(operation) is Script and operation.is_read_only)
+
+
 def feature_of_level_3(operation: Operation) -> str | None:
     """The name of what a client may ask only from level 3 on; None for any other operation."""
     match operation:

@@ -239,6 +239,11 @@ class Book(msgspec.Struct, frozen=True, dict=True):
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
+def overlap(one: bytes, other: bytes) -> bool:
+    """Whether a key can begin with both of these prefixes."""
+    return one.startswith(other) or other.startswith(one)
+
+
 def decode_as(data: bytes, kind: type[_V]) -> _V:
     """Decode something about regions.
 

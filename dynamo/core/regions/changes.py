@@ -22,6 +22,7 @@ from dynamo.core.regions.book import (
     Share,
     Stage,
     State,
+    overlap,
 )
 from dynamo.errors import BadRequest
 
@@ -167,6 +168,9 @@ def without_share(book: Book, asked: Sharing) -> Book:
     """End a share. What has crossed stays where it is."""
     share = book.entries.get(asked.prefix.hex())
     if share is None or share.stage is Stage.ENDED:
+        for other in book.shares.values():
+            if overlap(other.prefix, asked.prefix):
+                raise BadRequest(f"{other} is shared as a whole, and is unshared by that name")
         raise BadRequest("that is not shared: `dynamo region status` lists the shares")
     return book.with_share(replace(share, stage=Stage.ENDED))
 
@@ -196,7 +200,7 @@ def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -
     if before and before.stage is not Stage.ENDED:
         return replace(share, origin=before.origin, stage=before.stage, since=before.since)
     for other in book.shares.values():
-        if other.prefix.startswith(share.prefix) or share.prefix.startswith(other.prefix):
+        if overlap(other.prefix, share.prefix):
             raise BadRequest(f"{other} is shared already, and a bucket belongs to one share")
     if len(book.shares) >= SHARES_MAX:
         raise BadRequest(f"there are {SHARES_MAX} shares already: share a bucket type instead")

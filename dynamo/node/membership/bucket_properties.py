@@ -6,6 +6,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import coerced
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
 from dynamo.core.lifetimes import lifetime_of
+from dynamo.core.regions.book import overlap
 from dynamo.core.regions.changes import fixed_in, prefix_of
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
@@ -58,7 +59,7 @@ class BucketProperties:
         """Refuse properties that would change how a shared bucket treats conflicts."""
         prefix = prefix_of(bucket)
         for share in self._view.regions.book.shares.values():
-            overlaps = prefix.startswith(share.prefix) or share.prefix.startswith(prefix)
+            overlaps = overlap(prefix, share.prefix)
             before = self._view.properties.of(bucket)
             if overlaps and before is not None and fixed_in(after) != fixed_in(before):
                 raise BadRequest(

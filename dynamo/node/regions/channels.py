@@ -117,4 +117,4 @@ class Channels(Part):
         comparing = channel.comparing
         comparing.want(request.wanted)
         has_hints = not self._around.stores.hints.is_empty
-        return Passes(channel.number, comparing.begun, comparing.done, has_hints)
+        return Passes(channel.number, comparing.begun, comparing.done, has_hints, comparing.problem)

@@ -61,6 +61,7 @@ class Comparing:
         begun: the number of passes that were begun.
         done: the number of the last pass that left nothing out.
         compared_s: when the last comparison began that left nothing out.
+        problem: the last error since then.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class Comparing:
     ) -> None:
         self.begun = self.done = 0
         self.compared_s: float | None = None
+        self.problem = ""
         self._around = around
         self._origin, self._prefix = share.origin, share.prefix
         self._region = region
@@ -111,10 +113,11 @@ class Comparing:
             for partitions in filter(None, stages):
                 for node, those in (await self._by_owner(partitions)).items():
                     is_whole &= await self._compare_with(node, those)
-        except DynamoError:
+        except DynamoError as error:
+            self.problem = str(error)
             return False
         if is_whole:
-            self.compared_s = began_s
+            self.compared_s, self.problem = began_s, ""
             self.done = self.begun if is_pass else self.done
         return is_whole
 
@@ -136,8 +139,10 @@ class Comparing:
                 keys = list(listed)
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
-                is_whole &= await self._send(lacking)
-        except DynamoError:  # the other nodes there may answer
+                if not await self._send(lacking):
+                    is_whole, self.problem = False, self._outbox.problem
+        except DynamoError as error:  # the other nodes there may answer
+            self.problem = str(error)
             return False
         return is_whole
 

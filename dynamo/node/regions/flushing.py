@@ -92,7 +92,8 @@ class Flushing:
                 raise NotReady("a node has restarted")
             if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
                 break
-            await wait_for(f"{min(wanted)} of {around.book.name} is still comparing")
+            problem = max(now[node].problem for node in wanted)
+            await wait_for(problem or f"{min(wanted)} of {around.book.name} is still comparing")
         if same != (view.ring.epoch, view.peers()):
             raise NotReady("partitions have moved meanwhile")
 

@@ -21,6 +21,7 @@ from dynamo.core.regions.book import (
     Share,
     Stage,
     decode_as,
+    join_books,
 )
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.regions import Regions, of_all
@@ -30,7 +31,7 @@ from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.channels import Channels
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
+from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionFlush, RegionShares
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.settings import parse_address
 
@@ -38,6 +39,8 @@ POLL_S: Final = 0.1
 
 DIAL_S_MAX: Final = 5.0
 """A share may be asked for right after a card was added."""
+
+CATCH_UP_S_MAX: Final = 20.0
 
 BOOK_BYTES_MAX: Final = 200_000
 
@@ -135,7 +138,8 @@ class Operating(Part):
         """Begin, change or end a share.
 
         Raises:
-            NotReady: a node of this region, or another region of the share, does not answer.
+            NotReady: a node of this region, or another region of the share, does not answer; or
+                this region is to take over the claims, and may lack some.
         """
         around, book = self._around, self._around.book
         if not asked.among:
@@ -151,8 +155,32 @@ class Operating(Part):
         if around.book.entries != book.entries:
             raise NotReady("the shares have changed meanwhile: try again")
         is_empty = not any(one.holds for one in prospects.values())
-        await self._publish(changes.with_share(around.book, share, theirs, is_empty=is_empty))
+        changed = changes.with_share(around.book, share, theirs, is_empty=is_empty)
+        before = book.shares.get(share.origin)
+        if before and before.stage is Stage.SERVING and before.claims != share.claims == book.me:
+            await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
+        await self._publish(join_books(around.book, changed))
         return await self.status()
+
+    async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
+        """Wait for the claims that these regions have decided, or they could be won again here."""
+        around, flush = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        until_s = around.clock_s() + CATCH_UP_S_MAX
+        for region in regions:
+            while not await self._has_flushed(region, flush):
+                if around.clock_s() > until_s:
+                    raise NotReady(
+                        f"{around.book.name} may lack claims that were won in"
+                        f" {around.book.name_of(region)}: run `dynamo region wait"
+                        f" {around.book.name}` there, and then this again"
+                    )
+                await asyncio.sleep(POLL_S)
+
+    async def _has_flushed(self, region: RegionId, flush: RegionFlush) -> bool:
+        try:
+            return (await self._around.link.call(region, flush)).is_done
+        except DynamoError:
+            return False
 
     def _properties(self, asked: Sharing) -> Properties:
         book, names = self._view.properties, asked.names

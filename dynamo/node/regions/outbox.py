@@ -36,11 +36,13 @@ class Outbox:
     Attributes:
         keys_max: the size of the queue.
         doubted: set while it is in doubt.
+        problem: why a page has last failed.
     """
 
     def __init__(self, around: Surroundings, origin: bytes, region: RegionId, tasks: Tasks) -> None:
         self.keys_max = 0
         self.doubted = asyncio.Event()
+        self.problem = ""
         self._around = around
         self._origin = origin
         self._region = region
@@ -162,6 +164,7 @@ class Outbox:
             await around.link.call(self._region, page, around.stragglers_s_max)
         except DynamoError as error:
             around.counts.pages_failed += 1
+            self.problem = str(error)
             if isinstance(error, PeerLost):
                 self._pages_max = max(self._pages_max // 2, 1)
             return False

@@ -39,7 +39,7 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
     if not positions:
         raise NotReady(f"no primary in {around.book.name} can be reached")
     around.counts.received[page.origin] += len(page.keys)
-    storing = _Storing(dict(positions), needed, asked)
+    storing = _Storing(around.book.name, dict(positions), needed, asked)
     timeout_s, epoch = asked.deadline_s - around.clock_s(), view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
@@ -54,7 +54,10 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
 class _Storing:
     """Counts the confirmations that each key of a page still needs."""
 
-    def __init__(self, positions: dict[NodeId, list[int]], needed: list[int], asked: Asked) -> None:
+    def __init__(
+        self, region: str, positions: dict[NodeId, list[int]], needed: list[int], asked: Asked
+    ) -> None:
+        self._region = region
         self._positions = positions
         self._needed = needed
         self._asked: Asked | None = asked
@@ -68,4 +71,5 @@ class _Storing:
         is_met = max(self._needed) <= 0
         if self._asked is not None and (is_met or not self._positions):
             asked, self._asked = self._asked, None
-            asked.respond(DONE if is_met else NotReady("too few primaries have stored a key"))
+            why = f"too few primaries in {self._region} store a key: see `dynamo status` there"
+            asked.respond(DONE if is_met else NotReady(why))

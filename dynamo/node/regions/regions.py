@@ -17,8 +17,9 @@ from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.codec import decode_siblings, encode_context
 from dynamo.core.figures import Count, Figure, Gauge
-from dynamo.core.ids import is_node_id
+from dynamo.core.ids import Bucket, is_node_id
 from dynamo.core.regions.book import NAME, RegionId, Share, Stage
+from dynamo.core.regions.changes import fixed_in
 from dynamo.core.regions.facts import are_inner
 from dynamo.core.reports.regions import Regions as Report
 from dynamo.core.reports.regions import RegionStatus, ShareStatus, worst
@@ -248,6 +249,14 @@ class Regions(Part):
             return f"{name} has other regions, pauses or claims for it: run the same commands there"
         return ""
 
+    def _own_problem(self, share: Share) -> str:
+        """Requests cannot change how a share treats conflicts, but the settings can."""
+        properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
+        if properties and fixed_in(properties) == (share.conflicts, share.datatype):
+            return ""
+        name = self._around.book.name
+        return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
+
     def _share_status(self, share: Share) -> ShareStatus:
         book, others = self._around.book, self._around.book.others(share)
         bucket_type, bucket = share.names
@@ -257,7 +266,8 @@ class Regions(Part):
             among=sorted(map(book.name_of, (book.me, *others))),
             claims=book.name_of(share.claims),
             stage=("joining", "filling", "serving")[share.stage - 1],
-            problem=max((self._problem_with(share, region) for region in others), default=""),
+            problem=self._own_problem(share)
+            or max((self._problem_with(share, region) for region in others), default=""),
             keys_received=self._around.counts.received[share.origin],
             dead_keys=sum(one.waiting_for[self._rounds[share.origin]] for one in self._collectors),
         )

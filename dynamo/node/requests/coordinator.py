@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.codec import decode_clock, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.operations import Result, Update, has_one_winner, touch_from_now
+from dynamo.core.datatypes.operations import Result, Update, may_claim, touch_from_now
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, encode_key
@@ -187,7 +187,7 @@ class Coordinator:
         """
         self._env.view.require_level(2, "a data type")
         encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
-        if self._regions.book.prefixes and any(map(has_one_winner, update.operations)):
+        if self._regions.book.prefixes and any(map(may_claim, update.operations)):
             self._regions.check_claims(encoded)
         read, write = quorums_for(update, read, write)
         job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)

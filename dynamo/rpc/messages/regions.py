@@ -205,12 +205,14 @@ class Passes(Reply):
         begun: how many it has begun.
         done: the number of the last one that left nothing out.
         has_hints: whether it keeps any hint.
+        problem: why its last comparison left something out, if it knows.
     """
 
     process: int
     begun: int
     done: int
     has_hints: bool
+    problem: str = ""
 
 
 @request(172, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)

@@ -1,12 +1,14 @@
 """What the manual promises of regions, one story each."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Delete, Increment, SetText, Touch
+from dynamo.core.datatypes.operations import Delete, Increment, Script, SetText, Touch
+from dynamo.core.dumps.contents import Selection
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import Sharing
 from dynamo.core.session_tokens import Session
@@ -100,8 +102,75 @@ def test_a_token_fetches_its_key_and_only_one_region_decides_claims():
         with pytest.raises(BadRequest, match="send it to eu"):
             await globe.update("us1", redis("lock"), claim)
         assert (await globe.update("eu1", redis("lock"), claim)).number == 1
+        reading = Script(b"return 7", (b"lock",), (), (), is_read_only=True)
+        assert (await globe.update("us1", redis("lock"), reading)).packed == b":7\r\n"
 
     on_globe(story, CALM)
+
+
+def test_a_region_takes_over_the_claims_only_with_those_that_were_won():
+    async def story(globe):
+        await sharing(globe, claims="eu")
+        claim = SetText(b"me", only_if="missing")
+        globe.cut("eu", "us")
+        assert (await globe.update("eu1", redis("lock"), claim)).number == 1
+        await asyncio.sleep(12)
+        globe.heal("eu", "us")
+        await globe.share("eu", "us", at=["eu", "us"], bucket_type="redis", bucket="0", claims="us")
+        assert (await globe.update("us1", redis("lock"), claim)).number == 0
+        moved = {"bucket_type": "redis", "bucket": "0", "claims": "eu"}
+        await globe.share("eu", "us", at=["us"], **moved)
+        globe.worlds["us"].crash("us3")
+        with pytest.raises(NotReady, match="may lack claims that were won in us"):
+            await globe.share("eu", "us", at=["eu"], **moved)
+        assert (await globe.status("eu")).shares[1].claims == "us"
+
+    on_globe(story, CALM)
+
+
+def test_a_share_that_is_being_filled_holds_up_only_its_own_dumps():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", at=["eu", "us"])
+        globe.cut("eu", "us")
+        us, carts = globe.worlds["us"], CARTS.encode()
+        for selection in (Selection(), Selection(carts), Selection(carts, b"b")):
+            with pytest.raises(NotReady, match="still being filled"):
+                await us.ask("us1", lambda api, it=selection: api.dumps.begin(it))
+        await us.ask("us1", lambda api: api.dumps.begin(Selection(b"default")))
+
+    on_globe(story, CALM)
+
+
+def test_the_status_tells_of_settings_that_change_the_conflict_policy_of_a_share():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="default", bucket="b")
+        assert "policy" not in (await globe.status("us")).shares[0].problem
+        us = globe.worlds["us"]
+        for name in us.names:
+            us.crash(name)
+        us.cluster = replace(us.cluster, bucket_defaults={"last_write_wins": True})
+        await us.start_all()
+        assert "conflict policy" in (await globe.status("us")).shares[0].problem
+
+    on_globe(story, CALM)
+
+
+def test_a_wait_says_why_the_other_region_takes_nothing():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", at=["eu"])
+        with pytest.raises(DeadlineExceeded, match="us does not share"):
+            await globe.wait("eu", "us", timeout_s=5)
+        await globe.share("eu", "us")
+        for machine in globe.worlds["us"].machines.values():
+            machine.disk.full = True
+        await globe.put("eu1", KEY, "finds no room")
+        with pytest.raises(DeadlineExceeded, match="too few primaries in us"):
+            await globe.wait("eu", "us", timeout_s=5)
+
+    on_globe(story, CALM, excused=["a write could not be stored"])
 
 
 @pytest.mark.thorough
@@ -238,6 +307,9 @@ def test_mistakes_are_refused_and_change_nothing():
             "--claims": globe.share("eu", "us", at=["eu"], bucket_type="redis", bucket="0"),
             "card of eu itself": globe.operate("eu", lambda it: it.add(globe.cards["eu"])),
             "is not shared": globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS))),
+            "carts is shared as a whole": globe.operate(
+                "eu", lambda it: it.share(Sharing(bucket_type=CARTS, bucket="b"))
+            ),
             "cannot change": eu.ask(
                 "eu1", lambda api: api.buckets.change(bucket, {"allow_mult": True})
             ),
