@@ -83,7 +83,7 @@ def history(seed, *, declines):
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
             object.__setattr__(pages._env, "cluster_ms", lambda: now_ms)
             node.time.now_ms = node.time.passed_ms = lambda: now_ms
-            minter = node.stores.objects._minter
+            minter = node.stores.objects.minter
             minter.mint = lambda minter=minter: (minter.actor, 0)
             if declines:
                 pages._serve = lambda page, to=pages._decline: [to(j, Reason.LATE) for j in page]

@@ -226,6 +226,7 @@ def test_a_value_on_the_command_line_is_text(
         "content_type": "text/plain; charset=utf-8",
         "ttl_s": None,
         "ttl_jitter": None,
+        "indexes": {},
         "context": "AA==",
         "w": "all",
         "trace": None,

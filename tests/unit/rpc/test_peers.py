@@ -260,7 +260,7 @@ async def test_another_protocol_version_is_refused_on_both_sides(
 ) -> None:
     old = harness.hello_of_version(PROTOCOL_VERSION - 1)
     async with serving() as (server, wire):
-        monkeypatch.setattr("dynamo.rpc.caller.hello", lambda _me, _wanted: old)
+        monkeypatch.setattr("dynamo.rpc.handshake.hello", lambda _me, _wanted: old)
         async with peering({N2: wire.address}) as peers:
             with pytest.raises(HandshakeRefused) as refused:
                 await peers.call(N2, Heartbeat(), 5.0)
