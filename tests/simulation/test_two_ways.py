@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
 from dynamo.core.figures import named
@@ -18,6 +19,7 @@ from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.job import Reason
+from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -101,7 +103,9 @@ def history(seed, *, declines):
             figures.update(named(node.coordinator.pages.figures()))
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
-    in_world(seed, Options(nodes=4, settings=settings), scenario)
+    # A claim dates from its read, whose length differs too.
+    with replaced(updates, "Moment", lambda right: lambda now, _, *rest: right(now, now, *rest)):
+        in_world(seed, Options(nodes=4, settings=settings), scenario)
     return told, figures
 
 
