@@ -24,9 +24,10 @@ class Writer:
         self.clients = [Redis(port=port, host="127.0.0.1", retry=None) for port in ports]
         self.sent, self.acknowledged = Counter(), Counter()
         self.rounds, self.wrong = [], []
+        self.is_stopped = False  # redis-py can swallow a cancellation
 
     async def run(self):
-        for number in itertools.count():
+        for number in itertools.takewhile(lambda _: not self.is_stopped, itertools.count()):
             one, other = (self.clients[(number + step) % 3] for step in (0, 1))
             try:
                 await self._round(number, one, other)
@@ -96,11 +97,12 @@ async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(
             await whole(nodes)
         assert await upgrade(nodes[1]) == (0, "")
         await writer.goes_on()
-        writing.cancel()
-        await asyncio.wait([writing])
+        writer.is_stopped = True
+        await writing
         await eventually(lambda: gone(writer), within_s=5, what="the last short TTL is over")
         await writer.check(writer.clients[2], began_s)
     finally:
+        writer.is_stopped = True
         await asyncio.gather(*(client.aclose() for client in writer.clients))
         await asyncio.gather(*(node.stop() for node in nodes))
     assert writer.wrong == []
