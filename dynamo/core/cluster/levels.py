@@ -1,6 +1,6 @@
 """The level of a cluster: which messages and stored values its nodes may make.
 
-Release 0.1.0 knows level 1, and 0.2.0 level 2. A program sends and stores only what its cluster's
+Release 0.N.0 knows the levels up to N. A program sends and stores only what its cluster's
 level allows, so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
 """
 
@@ -15,7 +15,7 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 3
+LEVEL_MAX: Final = 4
 """The highest level that this program knows."""
 
 _NAMED_MAX: Final = 10
