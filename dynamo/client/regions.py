@@ -9,7 +9,7 @@ from dynamo.client.answers import expect, require_route
 from dynamo.client.bucket_requests import Shared
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import Request
-from dynamo.core.regions.book import Card, State
+from dynamo.core.regions.book import Card, Deletes, State
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.regions import Regions
 from dynamo.errors import BadRequest
@@ -44,10 +44,22 @@ class RegionAdmin:
         return await self._ask(_post("turn", Turn(region=region, state=state)), Regions)
 
     async def share(
-        self, bucket_type: str, bucket: str = "", *, among: Sequence[str], claims: str = ""
+        self,
+        bucket_type: str,
+        bucket: str = "",
+        *,
+        among: Sequence[str],
+        claims: str = "",
+        deletes: Deletes | None = None,
     ) -> Regions:
-        """Share a bucket type or one bucket among some regions; among none to end the share."""
-        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], claims=claims)
+        """Share a bucket type or one bucket among some regions; among none to end the share.
+
+        With `deletes="win"`, a delete in this region also ends the concurrent updates of what it
+        deletes. None keeps what the share has.
+        """
+        asked = Sharing(
+            bucket_type=bucket_type, bucket=bucket, among=[*among], claims=claims, deletes=deletes
+        )
         return await self._ask(_post("share", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:

@@ -12,7 +12,7 @@ from dynamo.client.regions import RegionAdmin
 from dynamo.commands.key_options import as_json, examples
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.commands.region_options import region_name, region_names
-from dynamo.core.regions.book import Card
+from dynamo.core.regions.book import Card, Deletes
 from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN
 from dynamo.core.reports.regions import Regions
 from dynamo.terminal.console import plain_console
@@ -113,14 +113,29 @@ def _shared(bucket_type: str, bucket: str) -> str:
     help="Who decides SET NX and the like: one region, and the others refuse them; or each region"
     " for itself. Required for Redis databases.",
 )
-def share(urls: list[str], bucket_type: str, bucket: str, among: list[str], claims: str) -> None:
+@click.option(
+    "--deletes",
+    type=click.Choice(["lose", "win"]),
+    help="Whether a delete in this region wins against concurrent updates of what it deletes."
+    "  [default: what the share has; lose for a new one]",
+)
+def share(
+    urls: list[str],
+    bucket_type: str,
+    bucket: str,
+    among: list[str],
+    claims: str,
+    deletes: Deletes | None,
+) -> None:
     """Share a bucket or a bucket type, or change its regions.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
     must be empty, and answers 503 until it is filled.
     """
     named = _shared(bucket_type, bucket)
-    here = _ask(urls, lambda it: it.share(named, bucket, among=among, claims=claims)).name
+    here = _ask(
+        urls, lambda it: it.share(named, bucket, among=among, claims=claims, deletes=deletes)
+    ).name
     others = ", ".join(name for name in among if name != here)
     click.echo(f"{here} shares it with {others}; `dynamo region status` shows when all regions do")
 
@@ -213,10 +228,12 @@ def _print(report: Regions) -> None:
         ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
         figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
         regions.add_row(one.name, state, *figures)
-    shares = table_of("share", "among", "claims", "stage", "keys received", "dead keys")
+    shares = table_of("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
     for it in report.shares:
         counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
-        shares.add_row(printable(it.name), ",".join(it.among), it.claims, it.stage, *counts)
+        shares.add_row(
+            printable(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
+        )
     for table in (regions, shares):
         if table.rows:
             console.print(table)

@@ -11,7 +11,7 @@ import enum
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from hashlib import blake2b
-from typing import Annotated, Final, Literal, NewType, TypeVar
+from typing import Annotated, Final, Literal, NewType, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from dynamo.errors import CodecError
 
 NAME: Final = REGIONS + b"book"
 LEVEL: Final = 3
+DELETES_LEVEL: Final = 4
 
 REGIONS_MAX: Final = 8
 ADDRESSES_MAX: Final = 8
@@ -39,6 +40,7 @@ _Identity = Annotated[RegionId, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 _Address = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{1,255}:[0-9]{1,5}\Z")]
 
 State = Literal["linked", "paused", "removed"]
+Deletes = Literal["lose", "win"]
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -100,8 +102,15 @@ class Stage(enum.IntEnum):
     ENDED = 4
 
 
-class Share(msgspec.Struct, frozen=True, kw_only=True):
+def _stored(default: _V) -> _V:
+    """A default that is encoded despite `omit_defaults`, as level 3 does it."""
+    return cast("_V", msgspec.field(default_factory=lambda: default))
+
+
+class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A bucket or bucket type that regions have in common.
+
+    A share that uses nothing of level 4 has the bytes of level 3, since nodes compare their books.
 
     Attributes:
         prefix: of its encoded keys.
@@ -114,17 +123,20 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
         stage: of this region.
         since: the `version` with which this region began to share it.
         version: counts the changes of this entry.
+        deletes_win: whether a delete in this region also ends the concurrent updates of what it
+            deletes. It is no part of the `terms`. Level 4.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]
     origin: bytes
     among: tuple[RegionId, ...]
     conflicts: Conflicts
-    datatype: str = ""
-    claims: str = ""
-    stage: Stage = Stage.SERVING
-    since: int = 1
-    version: int = 1
+    datatype: str = _stored("")
+    claims: str = _stored("")
+    stage: Stage = _stored(Stage.SERVING)
+    since: int = _stored(1)
+    version: int = _stored(1)
+    deletes_win: bool = False
 
     @property
     def names(self) -> tuple[str, str]:

@@ -16,6 +16,7 @@ from dynamo.core.regions.book import (
     SHARES_MAX,
     Book,
     Card,
+    Deletes,
     Name,
     Region,
     RegionId,
@@ -59,7 +60,9 @@ class Awaited(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
 
 
-class Sharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Sharing(
+    msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
+):
     """Shares a bucket type, or one of its buckets.
 
     Attributes:
@@ -67,12 +70,15 @@ class Sharing(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         bucket: empty for all buckets of the type.
         among: the names of its regions, with this one; empty to end the share.
         claims: the region that decides claims, or "each"; "" if none may.
+        deletes: whether a delete in this region wins against concurrent updates of what it deletes.
+            If left out, a share keeps what it has, and a new one has "lose".
     """
 
     bucket_type: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
     bucket: str = ""
     among: Annotated[list[Name], msgspec.Meta(max_length=REGIONS_MAX)] = []
     claims: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    deletes: Deletes | None = None
 
     @property
     def names(self) -> Bucket:
@@ -196,8 +202,11 @@ def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -
         claims=among.get(asked.claims, asked.claims),
         since=version,
         version=version,
+        deletes_win=asked.deletes == "win",
     )
     if before and before.stage is not Stage.ENDED:
+        if asked.deletes is None:
+            share = replace(share, deletes_win=before.deletes_win)
         return replace(share, origin=before.origin, stage=before.stage, since=before.since)
     for other in book.shares.values():
         if overlap(other.prefix, share.prefix):
@@ -233,9 +242,14 @@ def with_share(
     for region, other in theirs.items():
         if conflict := _conflict(book, share, before, region, other):
             raise BadRequest(f"{share} cannot be shared: {conflict}")
-    if before and (before.among, before.claims) == (share.among, share.claims):
+    if before and _chosen(before) == _chosen(share):
         return book
     return book.with_share(share)
+
+
+def _chosen(share: Share) -> tuple[object, ...]:
+    """What an operator can change in a share."""
+    return share.among, share.claims, share.deletes_win
 
 
 def _conflict(

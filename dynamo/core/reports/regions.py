@@ -38,6 +38,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         problem: how another region's book differs; "" if none is known to.
         keys_received: copies that have come from other regions, since the nodes started.
         dead_keys: deleted and expired keys that are not collected yet.
+        deletes: whether a delete in this region wins against concurrent updates of what it deletes.
     """
 
     bucket_type: str
@@ -48,6 +49,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     keys_received: int = 0
     dead_keys: int = 0
+    deletes: Literal["lose", "win"] = "lose"
 
     @property
     def name(self) -> str:

@@ -14,6 +14,7 @@ from dynamo.core.ids import Address
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import (
     ADDRESSES_MAX,
+    DELETES_LEVEL,
     LEVEL,
     Book,
     Card,
@@ -147,6 +148,8 @@ class Operating(Part):
         if not asked.among:
             await self._publish(changes.without_share(self._around.book, asked))
             return await self.status()
+        if asked.deletes == "win":
+            self._view.require_level(DELETES_LEVEL, "`--deletes win`")
         for _ in range(TRIES_MAX):
             if await self._has_shared(asked):
                 return await self.status()

@@ -270,6 +270,7 @@ class Regions(Part):
             or max((self._problem_with(share, region) for region in others), default=""),
             keys_received=self._around.counts.received[share.origin],
             dead_keys=sum(one.waiting_for[self._rounds[share.origin]] for one in self._collectors),
+            deletes="win" if share.deletes_win else "lose",
         )
 
     def figures(self) -> Sequence[Figure]:

@@ -1,5 +1,6 @@
 """The book of regions: its join, and what may be changed in it."""
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -29,6 +30,7 @@ shares = st.builds(
     origin=st.sampled_from([b"o", b"p"]),
     claims=st.sampled_from(["", EU]),
     stage=st.sampled_from(Stage),
+    deletes_win=st.booleans(),
     since=small,
     version=small,
 )
@@ -86,3 +88,11 @@ def test_a_region_takes_over_the_claims_only_after_the_others_have_given_them_up
     with pytest.raises(BadRequest, match="decided by us"):
         changes.with_share(BOOK.with_share(theirs), mine, {US: theirs}, is_empty=False)
     assert changes.with_share(BOOK.with_share(theirs), mine, {US: mine}, is_empty=False)
+
+
+def test_a_share_without_options_of_level_4_has_the_bytes_of_level_3():
+    (stored,) = msgspec.msgpack.decode(BOOK.to_fact().body)["entries"].values()
+    assert sorted(stored) == [
+        *("among", "claims", "conflicts", "datatype", "origin", "prefix"),
+        *("since", "stage", "version"),
+    ]
