@@ -14,7 +14,7 @@
 local ask_python, make_cjson, BYTES_MAX, TOO_LONG, TOO_LARGE = ...
 
 local TICK_INSTRUCTIONS, TICK_STEPS = 75, 2 -- a third of them are those of the hook
-local STEPS_PER_10_MS = 5000
+local STEPS_PER_10_MS = 10000
 local VALUES_MAX = 8000 -- on Lua's stack
 local DEPTH_MAX = 64 -- of a reply
 
@@ -44,10 +44,10 @@ local function python(...)
     collectgarbage()
     if gcinfo() * 1024 > BYTES_MAX then abort(TOO_LARGE) end
   end
-  local asked_s = clock()
   local value, cost, refusal = ask_python(...)
-  steps, began_s = steps + cost, began_s + clock() - asked_s -- Python counts its own steps
+  steps = steps + cost
   if refusal then abort(refusal) end
+  tick()
   return value
 end
 

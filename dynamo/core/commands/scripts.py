@@ -21,7 +21,6 @@ from typing import Final, Protocol, TypeAlias
 from dynamo.core.commands.command import Caller, Row, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
-from dynamo.core.datatypes.content import Text
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import (
     AddScores,
@@ -45,13 +44,13 @@ from dynamo.errors import BadRequest
 SOURCE_BYTES_MAX: Final = 32 * 2**10
 """Lua's compiler takes quadratic time for some sources."""
 
-STEPS_MAX: Final = 50_000
-"""For all scripts of one update."""
+STEPS_MAX: Final = 200_000
+"""Microseconds of CPU for all scripts of one update. The interpreter's clock covers commands."""
 
 NOT_COMPILED: Final = "ERR Error compiling script (new function)"
 TOO_LONG: Final = (
-    "UNSUPPORTED the script takes too long, and had no effect;"
-    " it may run a million instructions or 2,000 commands"
+    f"UNSUPPORTED the script takes too long, and had no effect; it has {STEPS_MAX / 1e6} s of CPU"
+    " with its commands, so do less in one script or MULTI"
 )
 
 _SOURCES_BYTES_MAX: Final = 2**20
@@ -59,9 +58,6 @@ _CONTESTED: Final = (
     "TRYAGAIN the script had no effect: two nodes have written its key at the same time, and it is"
     " not known yet whether one has won"
 )
-_CHECKED_FIELDS_PER_STEP: Final = 8
-_COMMAND_STEPS: Final = 16
-_COPIED_BYTES_PER_STEP: Final = 1024
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
 
 Call: TypeAlias = Callable[[Words], Reply]
@@ -92,7 +88,7 @@ def require_few_scripts(operations: Iterable[Operation]) -> None:
 
 def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Steps) -> Result:
     """Apply a script. One that ends with an error has changed nothing."""
-    caller = _Caller(script, draft, work)
+    caller = _Caller(script, draft)
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     try:
         reply = interpreter.run(script, caller.call, seed, work)
@@ -108,8 +104,8 @@ def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Ste
 class _Caller:
     """A script as the sender of commands."""
 
-    def __init__(self, script: Script, draft: Draft, pace: Steps) -> None:
-        self.pace = pace
+    def __init__(self, script: Script, draft: Draft) -> None:
+        self.pace = Steps()  # not read, since a script is timed
         self.has_decided = False
         self.undo: Callable[[], None] | None = None
         self._script = script
@@ -128,7 +124,6 @@ class _Caller:
         return self._draft.now_ms
 
     def call(self, words: Words) -> Reply:
-        self.pace.steps += _COMMAND_STEPS
         if (row := _ROWS.get(words[0].lower())) is None:
             raise unsupported(
                 f"a script cannot call '{quoted(words[0])}', but only TIME and this store's"
@@ -160,22 +155,15 @@ class _Caller:
 
     def _apply(self, operation: Operation) -> Outcome:
         draft = self._draft
-        for entry in draft.content.root.entries if draft.content else ():
-            self.pace.steps += 1
-            if isinstance(entry, Text):
-                self.pace.steps += len(entry.text) // _COPIED_BYTES_PER_STEP
-        if self.pace.steps > STEPS_MAX:
-            raise Failure(TOO_LONG)
         self._only_counts &= _commutes(operation)
         may_decide = draft.claims_texts and not self._only_counts
         outcome: Outcome = Seen(draft.content, draft.now_ms)
         if type(operation) is not Look:
             if may_decide and not self.has_decided:
                 self._require_no_rivals()
-            self.undo = self.undo or draft.saved(self.pace)
+            self.undo = self.undo or draft.saved()
             was_changed, draft.is_changed = draft.is_changed, False
-            ranked, outcome = draft.ranked, draft.apply(operation)
-            self.pace.steps += draft.ranked - ranked
+            outcome = draft.apply(operation)
             self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
             draft.is_changed |= was_changed
         draft.claims_texts = True
@@ -185,7 +173,6 @@ class _Caller:
         draft = self._draft
         lost_ms = draft.read_at_ms - CLAIMED_MS - SETTLED_MS
         for life in filter(None, (draft.content, *draft.expired)):
-            self.pace.steps += len(life.root.children) // _CHECKED_FIELDS_PER_STEP
             for node in (life.root, *life.root.children.values()):
                 if len(node.entries) > 1:
                     times_ms = [entry.time_ms for entry in node.entries if is_pending(entry)]

@@ -43,19 +43,15 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.datatypes.trees import is_pending
 from dynamo.core.datatypes.versions import pack, unpack_content
 from dynamo.core.expiry import NEVER_MS
-from dynamo.core.steps import Steps
-
-_SAVED_BYTES_PER_STEP = 256
 
 
 class Draft(Editor):
     """An `Editor` that takes operations."""
 
-    def saved(self, work: Steps) -> Callable[[], None]:
+    def saved(self) -> Callable[[], None]:
         """A function that undoes all later operations."""
         before = self.content, list(self.expired), self.is_changed, self.has_claims
         lives = [(life, pack(life)) for life in (self.content, *self.expired) if life]
-        work.steps += sum(len(packed) for _, packed in lives) // _SAVED_BYTES_PER_STEP
 
         def undo() -> None:
             self.content, self.expired, self.is_changed, self.has_claims = before

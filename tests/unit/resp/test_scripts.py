@@ -55,7 +55,7 @@ async def test_the_oldest_scripts_are_dropped_from_the_cluster_and_the_cache(mon
         ("pcall(redis.call, 'mset', KEYS[1], 1, 'other', 1)", "UNSUPPORTED"),
         ("redis.pcall('publish', 'channel', 1)", "UNSUPPORTED"),
         ("redis.pcall('keys', '*')", "UNSUPPORTED"),
-        ("redis.call('append', KEYS[1], ('x'):rep(1e6)) " * 40, "UNSUPPORTED"),
+        ("while true do redis.call('append', KEYS[1], ('x'):rep(1e6)) end", "UNSUPPORTED"),
         (ENDLESS, "UNSUPPORTED"),
         ("redis.call('sadd', KEYS[1], 1)", "WRONGTYPE"),
         ("redis.call('del', KEYS[1]) error('no')", "ERR"),
@@ -137,3 +137,10 @@ async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
         assert replies[0] is None
         assert "takes too long" in replies[-1]
         assert await at.talk.ask(*script) is None
+
+
+async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes():
+    source = "redis.call('zrange', KEYS[1], 0, 0) " * 3 + "return redis.call('zpopmin', KEYS[1])"
+    async with door() as at:
+        await at.talk.ask("ZADD", "k", *[word for n in range(9000) for word in (n, f"m{n}")])
+        assert await at.talk.ask("EVAL", source, 1, "k") == [b"m0", b"0"]

@@ -10,8 +10,8 @@ from dynamo.core.steps import Steps
 from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
-TURN_STEPS_MAX: Final = 2 * STEPS_MAX
-"""Two scripts that loop forever, or about 2,000 usual ones."""
+TURN_STEPS_MAX: Final = STEPS_MAX
+"""One script that loops forever, or about 2,000 usual ones."""
 
 
 class Scripting:
