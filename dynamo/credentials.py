@@ -11,13 +11,13 @@ A login file has one line, `user:password`, and only its owner and its group may
 import base64
 import errno
 import ipaddress
-import json
 import os
 import re
 import socket
 import ssl
 import stat
 import warnings
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypedDict
@@ -27,6 +27,7 @@ from dynamo.core.users.book import LOCAL_ADMIN
 from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.errors import ConfigError, NotReady
 from dynamo.process.private_files import write_whole
+from dynamo.process.text_files import NotText, read_text, text_of
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
@@ -139,11 +140,9 @@ def read_login(path: File) -> tuple[str, str]:
     try:
         with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            content = file.read(_LOGIN_BYTES_MAX)
-        # As for settings: some editors save a byte order mark or UTF-16.
-        line = re.split("[\r\n]", content.decode(json.detect_encoding(content)))[0]
-    except UnicodeDecodeError:  # its text would show the password
-        raise ConfigError(f"the login file {path} is not UTF-8 text; save it as UTF-8") from None
+            line = re.split("[\r\n]", text_of(file.read(_LOGIN_BYTES_MAX)))[0]
+    except NotText as error:
+        raise ConfigError(f"cannot read the login file {path}: {error}") from None
     except OSError as error:
         if isinstance(error, FileNotFoundError) and os.path.basename(path) == LOCAL_ADMIN:
             raise NotReady(f"there is no {path}: start its node on this machine") from error
@@ -172,9 +171,15 @@ def write_login(path: File, user: str, password: str, *, may_replace: bool = Fal
 
 def _trusting(ca_file: File) -> ssl.SSLContext:
     try:
-        return ssl.create_default_context(cafile=ca_file)
-    except OSError as error:
-        why = "it has no certificate" if isinstance(error, ssl.SSLError) else error.strerror
+        with suppress(ssl.SSLError):  # OpenSSL reads more than `cadata` takes, but no UTF-16
+            return ssl.create_default_context(cafile=ca_file)
+        with open(ca_file, "rb") as file:
+            # An empty `cadata` would trust the authorities of the system.
+            return ssl.create_default_context(cadata=f"{read_text(file)}\n")
+    except (OSError, NotText, TypeError) as error:  # the last for text that is not ASCII
+        why = "it has no certificate"
+        if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
+            why = str(error.strerror)
         raise ConfigError(
             f"cannot use the CA file {ca_file}: {why}; give the ca.pem of `dynamo cert create`"
         ) from error

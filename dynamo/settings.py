@@ -33,6 +33,7 @@ from dynamo.core.buckets.property_rules import (
 from dynamo.core.ids import Address, NodeId, is_node_id
 from dynamo.core.lifetimes import lifetime_errors
 from dynamo.errors import ConfigError
+from dynamo.process.text_files import NotText, read_text
 
 _Raw = dict[str, object]
 _T = TypeVar("_T", ClusterConfig, NodeConfig)
@@ -183,14 +184,12 @@ def parse_seed(text: str) -> Seed:
 def _read(path: Path) -> dict[str, _Raw]:
     """Both tables of a file, empty if missing. Checks the names of settings, not their values."""
     try:
-        content = path.read_bytes()
-        # Some editors save a byte order mark or UTF-16; JSON's detection handles both.
-        text = content.decode(json.detect_encoding(content))
+        with path.open("rb") as file:
+            text = read_text(file)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{path}: is not UTF-8 text, in line {line}; save it as UTF-8") from error
+    except NotText as error:
+        raise ConfigError(f"{path}: {error}") from error
     try:
         raw = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -7,7 +7,6 @@ near miss of a known name is usually a typing error, so it needs `--allow-unknow
 import json
 import re
 from collections.abc import Mapping
-from pathlib import Path
 
 import click
 
@@ -16,6 +15,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.mistakes import unknown_properties
 from dynamo.commands.printing import one_line
 from dynamo.core.buckets.property_rules import allowed_values
+from dynamo.process.text_files import NotText, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
 """Riak's refusal of a value, such as `n_val: not_integer`."""
@@ -27,10 +27,7 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
     Accepts the object itself, or `@` and the name of a file that contains it.
     """
     try:
-        # Given bytes, `json.loads` also accepts UTF-16 and a byte order mark.
         said = json.loads(_content(given[1:]) if given.startswith("@") else given)
-    except UnicodeDecodeError as error:
-        raise click.BadParameter(f"{given[1:]} is not UTF-8 text; save it as UTF-8") from error
     except (ValueError, RecursionError) as error:
         where = given if given.startswith("@") else "it"
         raise click.BadParameter(f"{where.removeprefix('@')} is not JSON: {error}") from error
@@ -43,9 +40,12 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
     return said
 
 
-def _content(file: str) -> bytes:
+def _content(file: str) -> str:
     try:
-        return Path(file).read_bytes()
+        with open(file, "rb") as opened:
+            return read_text(opened)
+    except NotText as error:
+        raise click.BadParameter(f"cannot read {file}: {error}") from error
     except OSError as error:
         raise click.BadParameter(f"cannot read {file}: {error.strerror}") from error
 

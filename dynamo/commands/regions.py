@@ -15,6 +15,7 @@ from dynamo.commands.region_options import region_name, region_names
 from dynamo.core.regions.book import Card, Deletes
 from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN
 from dynamo.core.reports.regions import Regions
+from dynamo.process.text_files import NotText, read_text
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
 
@@ -78,8 +79,8 @@ def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
 def add(urls: list[str], file: BinaryIO) -> None:
     """Link with the region of a card. A newer card of the same region replaces its addresses."""
     try:
-        theirs = msgspec.json.decode(file.read(CARD_BYTES_MAX), type=Card)
-    except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+        theirs = msgspec.json.decode(read_text(file, CARD_BYTES_MAX), type=Card)
+    except (msgspec.DecodeError, RecursionError, NotText) as error:
         why = f"that is no card ({error!s:.100}); `dynamo region card` prints one"
         raise click.ClickException(why) from error
     here = _ask(urls, lambda regions: regions.add(theirs)).name

@@ -27,6 +27,7 @@ from dynamo.config import ClusterConfig
 from dynamo.core.users.passwords import GENERATED_BYTES, generated
 from dynamo.errors import ConfigError
 from dynamo.process.private_files import DIRECTORY_MODE, FILE_MODE, write_whole
+from dynamo.process.text_files import NotText, read_text
 from dynamo.settings import load
 from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, Authority, hosts_in
 from dynamo.tls.names import CA_FILE
@@ -74,8 +75,9 @@ def _read_site(directory: Path) -> Site:
             " Take another name, or run this in another directory"
         )
     try:
-        return checked(msgspec.json.decode(path.read_bytes(), type=Site))
-    except (msgspec.DecodeError, UnicodeError, ConfigError) as error:
+        with path.open("rb") as file:
+            return checked(msgspec.json.decode(read_text(file), type=Site))
+    except (msgspec.DecodeError, NotText, ConfigError) as error:
         raise ConfigError(f"{path} is damaged ({error}): restore it") from error
 
 

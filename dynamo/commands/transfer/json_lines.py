@@ -13,9 +13,10 @@ import msgspec
 from msgspec import Raw
 from msgspec.json import Decoder
 
-from dynamo.commands.transfer.lines import MARK, BadLine, Line
+from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
 from dynamo.core.bulk import from_json, to_json
+from dynamo.process.text_files import MARK
 
 SHORT_CHARS_MAX: Final = 2**20
 """Of what is decoded whole: a short line, or all of a record but its value."""

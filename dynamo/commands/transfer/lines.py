@@ -8,23 +8,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.errors import BadRequest
+from dynamo.process.text_files import END_OF_FILE, MARK, encoding_of
 
 LINE_CHARS_MAX: Final = 128 * 2**20
 """Enough for the largest object that a node takes by default, in base64."""
 
 Line = tuple[int, str]
 """The number of a line, from 1, and its text with the line end that the file has."""
-
-MARK: Final = "\ufeff"
-"""A byte order mark. Files that were joined have one before a record in their middle."""
-
-_MARKS: Final = {  # those of UTF-32 first: one begins like that of UTF-16
-    codecs.BOM_UTF32_LE: "utf-32-le",
-    codecs.BOM_UTF32_BE: "utf-32-be",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-    codecs.BOM_UTF8: "utf-8",
-}
 
 _GZIP: Final = b"\x1f\x8b"
 COMPRESSED: Final = (_GZIP, b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY&")
@@ -64,7 +54,11 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
 
 
 def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> Iterator[Line]:
-    encoding = _encoding_of(file.peek(4)[:8], encoding)
+    start = file.peek(8)[:8]
+    for starts, cause in _NO_TEXT.items():
+        if start.startswith(starts):
+            raise BadLine(1, cause)
+    encoding = encoding_of(start, encoding)
     text = io.TextIOWrapper(file, encoding, errors="dynamo.mark", newline="")
     try:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
@@ -80,22 +74,9 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
                 )
             if number == 1:
                 line = line.lstrip(MARK)
-            yield number, line.rstrip("\x1a")  # old programs end a file with ^Z
+            yield number, line.rstrip(END_OF_FILE)
     except UnicodeError as error:  # of a codec such as idna, which takes no error handler
         raise BadLine(1, f"a file cannot be read as {encoding} ({error})") from None
     finally:
         if not file.closed:
             text.detach()
-
-
-def _encoding_of(start: bytes, named: str | None) -> str:
-    for starts, cause in _NO_TEXT.items():
-        if start.startswith(starts):
-            raise BadLine(1, cause)
-    for mark, encoding in _MARKS.items():
-        if start.startswith(mark):
-            return encoding
-    name = codecs.lookup(named or ("utf-16" if b"\0" in start[:2] else "utf-8")).name
-    if name in ("utf-16", "utf-32"):  # a file of either format begins with ASCII
-        return f"{name}-be" if start.startswith(b"\0") else f"{name}-le"
-    return named or name
