@@ -59,6 +59,7 @@ class Api:
         cluster_name: as in the settings.
         tls: for the `Listener` of each door.
         random_bits: its source of randomness.
+        stopwatch_s: its exact clock, for latencies.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class Api:
         self.cluster_name = node.cluster.name
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
+        self.stopwatch_s = node.stopwatch_s
         self.buckets = Buckets(node)
         self.queries = Queries(node, self.buckets)
         self.admission = Admission(

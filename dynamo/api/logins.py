@@ -188,6 +188,11 @@ class Logins:
         user = credentials and self._recognised(credentials)
         return tuple(permission for permission in asked if user and user.may(permission, scope))
 
+    def name_of(self, credentials: Credentials | None) -> str | None:
+        """The user's name, if it is one. A trial lets any pass, also a password in its place."""
+        name = credentials.user if credentials else None
+        return name if name == LOCAL_ADMIN or name in self._users else None
+
     def _limited(self, credentials: Credentials | None) -> User | None:
         """The caller, if a rate limit applies."""
         if credentials is None or not self._is_on:

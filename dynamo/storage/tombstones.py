@@ -75,6 +75,15 @@ class KeyList:
         """
         return self.held > 0 and self._engine.get(self._table, place) is not None
 
+    def at(self, place: bytes) -> Tombstone | None:
+        """The durable entry of the object at a place; None if there is none, or it is damaged.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        entry = self._engine.get(self._table, place)
+        return None if entry is None else self._decoded(place, entry)
+
     def partitions(self) -> Iterator[int]:
         """The partitions that have entries, in order, read as they are taken.
 

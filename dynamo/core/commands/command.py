@@ -67,6 +67,8 @@ class Row(Struct, Generic[_Caller], frozen=True):
         needs: the permissions on the selected database; none for only a login; None not even that.
         plan: turns it into operations on keys.
         reads_with: an option with which it also needs `riak_kv.get`, and its first place.
+        keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
+            command whose first argument is its only key, or that reads and writes no named key.
     """
 
     name: str
@@ -74,6 +76,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
     needs: tuple[Permission, ...] | None
     plan: Callable[[_Caller, Words], Plan] | None = None
     reads_with: tuple[bytes, int] | None = None
+    keys: tuple[int, int, int] | None = None
 
     def require_arity(self, words: Words) -> None:
         """Raise a `Failure` if the number of arguments is wrong."""
