@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from dynamo.api.answer_memory import AnswerMemory
@@ -11,10 +11,13 @@ from dynamo.api.operations import Operations, Step, failure_of
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
 from dynamo.core.ids import Bucket, Key, encode_bucket
+from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotPresent, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
+from dynamo.node.reports import keyspace
+from dynamo.node.reports.shared import Shared
 
-DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
+DATABASES: Final = keyspace.DATABASES
 
 _NAME_BYTES: Final = 48  # of a name in a list, besides its own
 
@@ -23,6 +26,9 @@ class Databases:
     """Requests for whole databases, and for two keys. None of them is atomic.
 
     Those that list take time in proportion to the keys, up to `request_timeout_s`.
+
+    Attributes:
+        counts: the keys of each database, as of the last `count`; None or missing if not known.
     """
 
     def __init__(
@@ -33,6 +39,8 @@ class Databases:
         self._new_memory = new_memory
         self._timeout_s = node.config.request_timeout_s
         self._clock_s = asyncio.get_running_loop().time
+        self._counts = Shared(node.reports.keyspace, keyspace.FRESH_S, node.reports.stamp)
+        self.counts: dict[Bucket, KeyCount | None] = {}
 
     def require_usable(self) -> None:
         """Check that the databases can be used. All other requests rely on it.
@@ -122,6 +130,19 @@ class Databases:
         """The number of keys."""
         async with aclosing(self._pages(database, self._clock_s() + self._timeout_s)) as pages:
             return sum([len(page) async for page in pages])
+
+    async def count(self) -> None:
+        """Bring `counts` up to date. Unlike `size`, this costs the same at any number of keys."""
+        counts = {}
+        with suppress(DynamoError):
+            self.require_usable()
+            counts = await self._counts.get()
+        self.counts = counts
+
+    def removed(self) -> tuple[int, int]:
+        """How many keys of any bucket this node has collected after their expiry, and evicted."""
+        counters = self._node.stats.counters
+        return counters.expired_keys_collected, counters.evicted_keys
 
     async def flush(self, databases: Sequence[Bucket]) -> None:
         """Delete all keys that a listing finds."""

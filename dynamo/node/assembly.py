@@ -59,6 +59,7 @@ from dynamo.node.regions.regions import Regions
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.replica.replica import Replica
+from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.reports import Reports
@@ -581,6 +582,7 @@ class Assembly(ABC):
             self.links.heartbeats,
             own,
             recorder,
+            KeySampler(self.view, self._engine, self.stores, self._host),
             self.coordinator,
             self._host,
             cluster_name=self.cluster.name,

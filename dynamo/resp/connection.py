@@ -8,13 +8,15 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
 from dynamo.api.logins import origin_of
 from dynamo.core.commands.replies import Reply, encode
-from dynamo.resp.commands.command import Client, Totals
+from dynamo.core.ids import Address
+from dynamo.resp.commands.command import Backlog, Client, Socket, Totals
 from dynamo.resp.session import Session
 
 log = logging.getLogger(__name__)
@@ -77,16 +79,20 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         if not self._clients.add(self):
+            self._totals.rejected += 1
             self._transport.write(_TOO_MANY)
             transport.close()
             return
         self._totals.made += 1
+        now_s = self._api.stopwatch_s()
         self.client = client = Client(
             self._api,
             origin_of(transport),
             self._api.answer_memory(),
             self._totals.made,
             self._totals,
+            _socket_of(transport, now_s),
+            active_s=now_s,
         )
         self._session = Session(client)
         self._task = self._loop.create_task(self._serve(self._session, client))
@@ -94,6 +100,7 @@ class Connection(asyncio.Protocol):
         self._task.add_done_callback(self._clients.tasks.discard)
 
     def data_received(self, data: bytes) -> None:
+        self._totals.received_bytes += len(data)
         if (session := self._session) is not None:
             session.feed(data)
             self._regulate(session)
@@ -165,7 +172,7 @@ class Connection(asyncio.Protocol):
     # -- serving ---------------------------------------------------------------------------------
 
     async def _serve(self, session: Session, client: Client) -> None:
-        self._totals.open += 1
+        self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
                 session.is_stopping = self._clients.is_stopped
@@ -184,7 +191,7 @@ class Connection(asyncio.Protocol):
             log.exception("a Redis command failed")
             self._send(_BROKEN)
         finally:
-            self._totals.open -= 1
+            del self._totals.clients[client.number]
             session.end(may_send=False)
             client.memory.release()
             self._count(0)
@@ -228,7 +235,13 @@ class Connection(asyncio.Protocol):
 
     def _send(self, data: bytes | bytearray) -> None:
         if data and not self._transport.is_closing():
+            self._totals.sent_bytes += len(data)
             self._transport.write(data)
+
+    def _backlog(self, session: Session) -> Backlog:
+        transport = self._transport
+        output_bytes = 0 if transport.is_closing() else transport.get_write_buffer_size()
+        return Backlog(session.held_bytes, output_bytes, session.queued)
 
     def _regulate(self, session: Session) -> None:
         """Count the input that waits, and stop or resume reading."""
@@ -272,3 +285,10 @@ class Connection(asyncio.Protocol):
             self._read(True)
             with suppress(OSError):  # the client has gone
                 transport.write_eof()
+
+
+def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> Socket:
+    ends = [transport.get_extra_info(end) or ("?", 0) for end in ("peername", "sockname")]
+    peer, local = (str(Address(*end[:2])) for end in ends)
+    socket = transport.get_extra_info("socket")
+    return Socket(peer, local, socket.fileno() if socket else -1, now_s)

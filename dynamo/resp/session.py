@@ -20,7 +20,8 @@ from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
-from dynamo.resp.commands import subscriptions
+from dynamo.resp.activity import Call
+from dynamo.resp.commands import slowlog, subscriptions
 from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
@@ -77,6 +78,10 @@ class Session:
         self._operations = client.api.operations
         self._batch: list[Plan] = []
         self._batch_bytes = 0
+        self._stopwatch_s = client.api.stopwatch_s
+        self._activity = client.totals.activity
+        self._calls: list[Call] = []  # the commands of the batch that were not refused
+        self._began_s = 0.0
         self._waiting: tuple[Command, Words, Awaitable[None] | None] | None = None  # ends it
         self._job: Job[Sequence[Outcome]] | None = None
         self._replies: list[Reply] | None = None  # if it has been run
@@ -103,6 +108,11 @@ class Session:
         return self._transaction is not None
 
     @property
+    def queued(self) -> int:
+        """How many commands wait for an EXEC; -1 outside of a MULTI."""
+        return len(self._transaction.queued) if self._transaction else -1
+
+    @property
     def awaits_login(self) -> bool:
         """Whether the client has to log in, and has not."""
         return self._logins.is_required and self._client.credentials is None
@@ -125,17 +135,17 @@ class Session:
         if job is None:
             return None
         plan, done = self._batch[0], self._operations.end(job)
+        ((key, operation),) = plan.steps
         if isinstance(done, DynamoError):
-            ((key, operation),) = plan.steps
             reply = plans.reply_of(client, plan, [(key, [operation])], [done])
         else:
+            self._activity.count_lookups((operation,), done)
             reply = plan.render(done)
         if client.is_leaving or not may_send or (data := short(reply, client.protocol)) is None:
             self._replies = [reply]
             return None
         client.memory.release()
-        self._batch.clear()
-        self._batch_bytes = 0
+        self._end_batch()
         return data
 
     async def answer(self) -> bytearray:
@@ -159,13 +169,24 @@ class Session:
         await client.pace.pause()
         encoded = await output.encoded(client, batch, replies or await plans.run(client, batch))
         self.commands += len(batch)
-        batch.clear()
-        self._batch_bytes = 0
+        self._end_batch()
         return encoded
+
+    def _end_batch(self) -> None:
+        """Its commands ran side by side, so each has taken as long as all."""
+        client, calls = self._client, self._calls
+        if calls:
+            took_s = self._stopwatch_s() - self._began_s
+            if self._activity.count(calls, took_s):
+                slowlog.add(client, calls, took_s)
+            calls.clear()
+        self._batch.clear()
+        self._batch_bytes = 0
 
     def _collect(self) -> None:
         """Plan the commands that have arrived, up to one that has to be waited for."""
         client = self._client
+        self._began_s = self._stopwatch_s()
         for _ in range(BATCH_MAX):
             command = None
             try:
@@ -195,6 +216,7 @@ class Session:
             # A script does work also without a key.
             self._count(max(len(plan.steps), sum([bool(one.needs) for one, _ in run])))
         self._batch.append(plan)
+        self._calls.append((command, words, plan))
 
     def _refuse(self, command: Command | None, error: Failure | DynamoError) -> None:
         self._batch.append(ready(plans.failure(self._client, error)))
@@ -222,6 +244,7 @@ class Session:
     def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
         """Raise if a command may not be run, now or when the result is awaited."""
         client = self._client
+        client.last_command, client.active_s = command.name, self._began_s
         if self.is_stopping:
             raise NotReady("this node is stopping")
         if client.subscriptions:
@@ -248,6 +271,7 @@ class Session:
     async def _run_alone(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
         self._count(1 if command.needs else 0)
+        self._calls.append((command, words, None))
         try:
             return await command.run(self._client, words)
         except DynamoError as error:

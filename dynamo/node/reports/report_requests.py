@@ -60,7 +60,9 @@ class Inquiry(Part):
             raise Overloaded(f"a report has at most {REPORT_BYTES_MAX} bytes, got {len(body)}")
         return ReportMade(body)
 
-    async def ask(self, name: str, shape: type[_T], key: bytes = b"") -> dict[NodeId, _T | None]:
+    async def ask(
+        self, name: str, shape: type[_T], key: bytes = b"", timeout_s: float = ANSWER_S_MAX
+    ) -> dict[NodeId, _T | None]:
         """The report of each member; None if it gave none in time, or one of another shape.
 
         Raises:
@@ -71,9 +73,11 @@ class Inquiry(Part):
         view = self._view
         members = sorted({view.me, *view.peers()})
         requests = {node: AskReport(name, key) for node in members if node in view.reachable}
+        # A shorter wait would make a slow node seem quicker than it is.
+        send = self._send_timed if timeout_s >= ANSWER_S_MAX else self._send
         self._under_way += 1
         try:
-            replies = await call_all(self._send_timed, requests, ANSWER_S_MAX)
+            replies = await call_all(send, requests, timeout_s)
         finally:
             self._under_way -= 1
         return {node: _decoded(replies.get(node), shape) for node in members}

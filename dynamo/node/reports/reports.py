@@ -13,6 +13,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.moves.report import MoveStatus
 from dynamo.core.reports.history import History, NodeStep, history_of
 from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
+from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolated
 from dynamo.core.reports.partitions import (
     Partitions,
     fewest_placed,
@@ -35,6 +36,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
+from dynamo.node.reports.keyspace import DATABASES, KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry
@@ -43,6 +45,9 @@ from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
 
 MOVES_FRESH_S: Final = 1.8
+
+KEYSPACE_S_MAX: Final = 0.25
+"""Some Redis clients send INFO whenever they connect, so a node that hangs may delay it little."""
 
 
 class Reports(Part):
@@ -61,6 +66,7 @@ class Reports(Part):
         heartbeats: Heartbeats,
         own: OwnReports,
         recorder: Recorder,
+        sampler: KeySampler,
         coordinator: Coordinator,
         host: Host,
         *,
@@ -90,6 +96,7 @@ class Reports(Part):
             "history": lambda _: recorder.steps(),
             "traffic": lambda _: traffic.report(),
             "copies": own.excerpts,
+            "keyspace": lambda _: sampler.samples(),
         }
 
     def handlers(self) -> Handlers:
@@ -194,6 +201,15 @@ class Reports(Part):
         """Hot keys, and slow and failed requests."""
         now_ms = self._wall_ms()
         return traffic_of(await self.inquiry.ask("traffic", NodeTraffic), now_ms)
+
+    async def keyspace(self) -> dict[Bucket, KeyCount | None]:
+        """The keys of each Redis database; None if no node has counted any part of it."""
+        reports = await self.inquiry.ask("keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX)
+        whole = [one for one in reports.values() if one and len(one) == len(DATABASES)]
+        return {
+            database: extrapolated([one[at] for one in whole], self._view.ring.partitions)
+            for at, database in enumerate(DATABASES)
+        }
 
     async def copies(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""

@@ -7,25 +7,62 @@ from typing import Final, NamedTuple, TypeAlias
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
-from dynamo.api.logins import Credentials, Origin
+from dynamo.api.logins import LOG_PAUSE_S, Credentials, Origin
 from dynamo.api.pace import Pace
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
+from dynamo.core.users.permissions import ANY, Permission, Scope
+from dynamo.core.users.rates import Rates
+from dynamo.resp.activity import Activity
 
 TIMEOUT_S: Final = 4.0
 """For a command with keys. redis-py and go-redis give up after 5 s, and send it again."""
 
 
+class Backlog(NamedTuple):
+    """What waits on a connection. `queued` is the commands of its MULTI; -1 outside of one."""
+
+    input_bytes: int
+    output_bytes: int
+    queued: int
+
+
 @dataclass(slots=True)
 class Totals:
-    """Of all connections: how many were made and are open, their commands, their large input."""
+    """Of all connections of a node, since its start.
+
+    Attributes:
+        clients: those that are connected, by their numbers.
+        logged: keeps a mistake that clients repeat from filling the log.
+        rejected: connections that were closed at once, as there were too many.
+        input_bytes: the large input that waits now.
+    """
 
     started_s: float = 0.0
+    clients: dict[int, tuple["Client", Callable[[], Backlog]]] = field(default_factory=dict)
+    activity: Activity = field(default_factory=Activity)
+    logged: Rates = field(default_factory=lambda: Rates(LOG_PAUSE_S))
     made: int = 0
-    open: int = 0
+    rejected: int = 0
     commands: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
     input_bytes: int = 0
+
+    @property
+    def open(self) -> int:
+        """How many clients are connected."""
+        return len(self.clients)
+
+
+class Socket(NamedTuple):
+    """The addresses of a client's socket, and since when it is connected."""
+
+    peer: str = ""
+    local: str = ""
+    descriptor: int = -1
+    connected_s: float = 0.0
 
 
 class Subscription(NamedTuple):
@@ -37,14 +74,22 @@ class Subscription(NamedTuple):
 
 @dataclass(slots=True)
 class Client:
-    """What commands know and change of their connection."""
+    """What commands know and change of their connection. Times are by `Api.stopwatch_s`.
+
+    Attributes:
+        library: what CLIENT SETINFO has told, by the names in CLIENT LIST.
+    """
 
     api: Api
     origin: Origin
     memory: AnswerMemory
     number: int
     totals: Totals = field(default_factory=Totals)
+    socket: Socket = field(default_factory=Socket)
     name: bytes | None = None
+    library: dict[bytes, bytes] = field(default_factory=dict)
+    last_command: str = "NULL"
+    active_s: float = 0.0
     protocol: int = 2
     database: Bucket = DATABASES[0]
     credentials: Credentials | None = None
@@ -67,6 +112,10 @@ class Client:
         if not 0 < len(name) <= KEY_BYTES_MAX:
             encode_key(key)  # raises, before any other key of the command is written
         return key
+
+    def may(self, permission: Permission, scope: Scope = ANY) -> bool:
+        """Whether its user has a permission."""
+        return bool(self.api.logins.granted(self.credentials, (permission,), scope))
 
     def now_ms(self) -> int:
         """The cluster's time."""

@@ -10,6 +10,7 @@ from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import OK, Failure, Reply, Status, quoted, unsupported
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
+from dynamo.resp import activity
 from dynamo.resp.commands.command import Client, hang_up
 
 REDIS_VERSION: Final = "7.0.15"
@@ -24,6 +25,8 @@ _SETTINGS: Final = {
     b"maxmemory": b"0",
     b"maxmemory-policy": b"noeviction",
     b"save": b"",
+    b"slowlog-log-slower-than": b"%d" % (activity.SLOW_S * 1e6),
+    b"slowlog-max-len": b"%d" % activity.SLOW_COMMANDS_MAX,
     b"timeout": b"0",
 }
 """Those of Redis's settings that tools ask for, with the values that describe this store."""

@@ -1,61 +1,155 @@
-"""INFO: the figures of this node, under Redis's names.
+"""INFO, under Redis's names. `Keyspace` is of the whole cluster, and all else is of this node.
 
-A figure that the node does not have is left out. So there is no `Keyspace`: a node holds only some
-of the keys, and DBSIZE has to list them.
+A figure that the node does not have is left out. Only the sections that are asked for are made.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from dynamo.core.commands.command import Plan, Words, ready
-from dynamo.core.commands.replies import Prose
+from dynamo.core.commands.command import Plan, Words
+from dynamo.core.commands.replies import Prose, Reply
+from dynamo.core.reports.keyspace import KeyCount
+from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import Client
 from dynamo.resp.commands.handshake import REDIS_VERSION
 from dynamo.version import VERSION
 
-_ALL: Final = frozenset({b"all", b"default", b"everything"})
+_Fields = Mapping[str, object]
+
+_FIELD_STEPS: Final = 2
 
 
 def info(client: Client, words: Words) -> Plan:
     """INFO [section ...]."""
-    asked = {word.lower() for word in words[1:]}
-    texts = [
-        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        for title, fields in _sections(client).items()
-        if not asked or asked & _ALL or title.lower().encode() in asked
+    titles = _titles(words)
+
+    def render(_: object) -> Reply:
+        texts = []
+        for title in titles:
+            fields = _SECTIONS[title](client)
+            client.pace.steps += _FIELD_STEPS * len(fields)
+            lines = (f"{name}:{value}\r\n" for name, value in fields.items())
+            texts.append(f"# {title}\r\n{''.join(lines)}")
+        text = "\r\n".join(texts)
+        # ioredis hangs up on a "replica" whose plain INFO has another role, but accepts none.
+        if len(words) == 1 and client.library.get(b"lib-name", b"").startswith(b"ioredis"):
+            text = text.replace("role:master\r\n", "")
+        return Prose(text.encode())
+
+    return Plan((), render)
+
+
+def counted(client: Client, words: Words, check: Awaitable[None] | None) -> Awaitable[None] | None:
+    """What INFO waits for: the check of its login, and then the count of keys if it shows that."""
+
+    async def count() -> None:
+        if check is not None:
+            await check
+        await client.api.databases.count()
+
+    return count() if {"Keyspace", "Dynamo"} & {*_titles(words)} else check
+
+
+def _titles(words: Words) -> list[str]:
+    asked = {word.lower() for word in words[1:]} or {b"default"}
+    return [
+        title
+        for title in _SECTIONS
+        if asked & {title.lower().encode(), b"all", b"everything"}
+        or (b"default" in asked and title != "Commandstats")
     ]
-    return ready(Prose("\r\n".join(texts).encode()))
 
 
-def _sections(client: Client) -> dict[str, dict[str, object]]:
-    api, totals = client.api, client.totals
-    uptime_s = int(asyncio.get_running_loop().time() - totals.started_s)
-    memory_bytes = api.admin.resident_bytes()
+def _server(client: Client) -> _Fields:
+    uptime_s = int(asyncio.get_running_loop().time() - client.totals.started_s)
     return {
-        "Server": {
-            "redis_version": REDIS_VERSION,
-            "dynamo_version": VERSION,
-            "dynamo_node": api.config.node_id,
-            "redis_mode": "standalone",
-            "arch_bits": 64,
-            "tcp_port": api.config.redis_port,
-            "uptime_in_seconds": uptime_s,
-            "uptime_in_days": uptime_s // 86400,
-        },
-        "Clients": {"connected_clients": totals.open, "blocked_clients": 0},
-        "Memory": {
-            "used_memory": memory_bytes,
-            "used_memory_human": f"{memory_bytes / 2**20:.2f}M",
-            "used_memory_rss": memory_bytes,
-            "maxmemory": 0,
-            "maxmemory_policy": "noeviction",
-        },
-        "Persistence": {"loading": int(not api.serving)},
-        "Stats": {
-            "total_connections_received": totals.made,
-            "total_commands_processed": totals.commands,
-            "evicted_keys": 0,
-        },
-        "Replication": {"role": "master", "connected_slaves": 0},
-        "Cluster": {"cluster_enabled": 0},
+        "redis_version": REDIS_VERSION,
+        "dynamo_version": VERSION,
+        "dynamo_node": client.api.config.node_id,
+        "redis_mode": "standalone",
+        "arch_bits": 64,
+        "tcp_port": client.api.config.redis_port,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86400,
     }
+
+
+def _memory(client: Client) -> _Fields:
+    memory_bytes = client.api.admin.resident_bytes()
+    return {
+        "used_memory": memory_bytes,
+        "used_memory_human": f"{memory_bytes / 2**20:.2f}M",
+        "used_memory_rss": memory_bytes,
+        "maxmemory": 0,
+        "maxmemory_policy": "noeviction",
+    }
+
+
+def _stats(client: Client) -> _Fields:
+    totals = client.totals
+    expired, evicted = client.api.databases.removed()
+    return {
+        "total_connections_received": totals.made,
+        "total_commands_processed": totals.commands,
+        "total_net_input_bytes": totals.received_bytes,
+        "total_net_output_bytes": totals.sent_bytes,
+        "rejected_connections": totals.rejected,
+        "expired_keys": expired,
+        "evicted_keys": evicted,
+        "keyspace_hits": totals.activity.hits,
+        "keyspace_misses": totals.activity.misses,
+    }
+
+
+def _commands(client: Client) -> _Fields:
+    return {
+        f"cmdstat_{name}": f"calls={one.calls},usec={us:.0f},usec_per_call={us / one.calls:.2f}"
+        for name, one in client.totals.activity.usage.items()
+        for us in [one.took_s * 1e6]
+    }
+
+
+def _counts(client: Client) -> dict[str, KeyCount | None]:
+    """Of the databases whose size the client may know."""
+    sees_all = client.may(Permission.OBSERVE)
+    return {
+        f"db{database.bucket.decode()}": count
+        for database, count in client.api.databases.counts.items()
+        if sees_all or client.may(Permission.LIST_KEYS, database)
+    }
+
+
+def _keyspace(client: Client) -> _Fields:
+    return {
+        name: f"keys={count.keys},expires={count.expiring},avg_ttl={count.mean_ttl_ms}"
+        for name, count in _counts(client).items()
+        if count and count.keys
+    }
+
+
+def _scopes(client: Client) -> _Fields:
+    """A section of its own, since tools take every line of `Keyspace` for a database."""
+    counts = _counts(client).values()
+    accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
+    if not counts or None in counts:
+        accuracy = "unknown"
+    return {
+        "dynamo_keyspace_scope": "cluster",
+        "dynamo_keyspace_accuracy": accuracy,
+        "dynamo_other_sections_scope": "node",
+    }
+
+
+_SECTIONS: Final[dict[str, Callable[[Client], _Fields]]] = {
+    "Server": _server,
+    "Clients": lambda client: {"connected_clients": client.totals.open, "blocked_clients": 0},
+    "Memory": _memory,
+    "Persistence": lambda client: {"loading": int(not client.api.serving)},
+    "Stats": _stats,
+    "Replication": lambda _: {"role": "master", "connected_slaves": 0},
+    "Commandstats": _commands,
+    "Cluster": lambda _: {"cluster_enabled": 0},
+    "Dynamo": _scopes,
+    "Keyspace": _keyspace,
+}

@@ -7,10 +7,20 @@ from msgspec.structs import astuple
 
 from dynamo.core.commands.command import Row, Words, ready, wrong_count
 from dynamo.core.commands.keys import memory_usage
-from dynamo.core.commands.replies import OK, Failure, quoted, unsupported
+from dynamo.core.commands.replies import Failure, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.users.permissions import Permission
-from dynamo.resp.commands import handshake, info, keys, scripts, sentinel, subscriptions
+from dynamo.resp.commands import (
+    clients,
+    handshake,
+    info,
+    keys,
+    scripts,
+    sentinel,
+    slowlog,
+    subscriptions,
+)
+from dynamo.resp.commands.catalogue import Catalogue
 from dynamo.resp.commands.command import Client, Runner
 
 _Check: TypeAlias = Awaitable[None] | None
@@ -39,8 +49,12 @@ _PUT: Final = (Permission.PUT,)
 _DELETE: Final = (Permission.DELETE,)
 _SCRIPT: Final = (Permission.SCRIPT,)
 _LIST: Final = (Permission.LIST_KEYS,)
+_OBSERVE: Final = (Permission.OBSERVE,)
+_OPERATE: Final = (Permission.OPERATE,)
 
-COMMANDS: Final = (
+_CATALOGUE: Final = Catalogue(lambda: COMMANDS)
+
+COMMANDS: Final[tuple[Command, ...]] = (
     Command("hello", -1, _ANYONE, run=handshake.hello, changes_connection=True),
     Command("auth", -2, _ANYONE, run=handshake.auth, changes_connection=True),
     Command("quit", -1, _ANYONE),
@@ -48,16 +62,27 @@ COMMANDS: Final = (
     Command("select", 2, _LOGIN, run=handshake.select, changes_connection=True),
     Command("ping", -1, _LOGIN, handshake.ping),
     Command("echo", 2, _LOGIN, handshake.ping),
-    Command("info", -1, _LOGIN, info.info),
-    Command("client|setinfo", 4, _LOGIN, lambda _, __: ready(OK)),
+    Command("client|setinfo", 4, _LOGIN, clients.set_info),
     Command("client|setname", 3, _LOGIN, handshake.set_name),
     Command("client|getname", 2, _LOGIN, lambda client, _: ready(client.name)),
     Command("client|id", 2, _LOGIN, lambda client, _: ready(client.number)),
     Command("config|get", -3, _LOGIN, handshake.config_get),
-    Command("command|docs", -2, _LOGIN, lambda _, __: ready({})),
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # an argument ends the MULTI too
     Command("discard", 1, _LOGIN),
+    # for operators and their tools
+    Command("info", -1, _LOGIN, info.info, waits_for=info.counted),
+    Command("client|info", 2, _LOGIN, clients.info),
+    Command("client|list", -2, _LOGIN, run=clients.listed),
+    Command("slowlog|get", -2, _OBSERVE, slowlog.get, is_for_all=True),
+    Command("slowlog|len", 2, _OBSERVE, slowlog.length, is_for_all=True),
+    Command("slowlog|reset", 2, _OPERATE, slowlog.reset, is_for_all=True),
+    Command("command", -1, _LOGIN, _CATALOGUE.info),
+    Command("command|info", -2, _LOGIN, _CATALOGUE.info),
+    Command("command|count", 2, _LOGIN, _CATALOGUE.count),
+    Command("command|list", -2, _LOGIN, _CATALOGUE.names),
+    Command("command|getkeys", -4, _LOGIN, _CATALOGUE.keys),
+    Command("command|docs", -2, _LOGIN, lambda _, __: ready({})),
     # as a Sentinel
     Command("sentinel|get-master-addr-by-name", 3, _LOGIN, run=sentinel.address),
     Command("sentinel|master", 3, _LOGIN, run=sentinel.master),
@@ -70,7 +95,7 @@ COMMANDS: Final = (
     Command("psubscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=True)),
     Command("unsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=False)),
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
-    Command("memory|usage", -3, _GET, memory_usage),
+    Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
     *(Command(*astuple(row)) for row in ON_KEYS),
     # scripts
     Command("eval", -3, _SCRIPT, scripts.evaluate),
@@ -82,7 +107,7 @@ COMMANDS: Final = (
     Command("script|kill", 2, _SCRIPT, scripts.kill),
     Command("script|flush", -2, _SCRIPT + _DELETE, run=scripts.flush, is_for_all=True),
     # two keys, and whole databases
-    Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename),
+    Command("rename", 3, _GET + _PUT + _DELETE, run=keys.rename, keys=(1, 2, 1)),
     Command("scan", -2, _LIST, run=keys.scan, reads_with=(b"TYPE", 2)),
     Command("keys", 2, _LIST, run=keys.keys),
     Command("dbsize", 1, _LIST, run=keys.dbsize),
@@ -116,6 +141,7 @@ _REFUSED: Final = {
         "a write is acknowledged only when a quorum of its replicas has stored it"
     ),
     "replicaof slaveof failover": "every node serves all keys, and none is a replica",
+    "latency monitor": "use SLOWLOG GET, the console's Traffic view, or /metrics",
 }
 
 _NO_CLUSTER: Final = (b"cluster", b"readonly", b"readwrite")
@@ -123,7 +149,7 @@ _NO_CLUSTER: Final = (b"cluster", b"readonly", b"readwrite")
 
 _BY_NAME: Final = {command.name.encode(): command for command in COMMANDS}
 _FAMILIES: Final = {name.partition(b"|")[0] for name in _BY_NAME if b"|" in name}
-_PLAIN: Final = {name: command for name, command in _BY_NAME.items() if b"|" not in name}
+_PLAIN: Final = {name: _BY_NAME[name] for name in _BY_NAME.keys() - _FAMILIES if b"|" not in name}
 _REASONS: Final = {name.encode(): why for names, why in _REFUSED.items() for name in names.split()}
 
 
@@ -150,6 +176,8 @@ def _subcommand(name: bytes, words: Words) -> Command:
             f"unknown command '{quoted(words[0])}', with args beginning with: {shown}"
         )
     if len(words) == 1:
+        if name in _BY_NAME:
+            return _BY_NAME[name]
         raise wrong_count(name.decode())
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
         known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))

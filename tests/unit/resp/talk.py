@@ -57,7 +57,7 @@ class Talk:
         if kind == b":":
             return number
         if kind == b"*":
-            return [await self.read() for _ in range(number)]
+            return None if number < 0 else [await self.read() for _ in range(number)]
         return None if number < 0 else (await self.reader.readexactly(number + 2))[:-2]
 
 

@@ -5,7 +5,7 @@ import pytest
 from dynamo.api.logins import Origin
 from dynamo.api.password_checks import PasswordChecks
 from dynamo.core.users.changes import UserChange
-from dynamo.core.users.permissions import Grant, Permission
+from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
 from dynamo.errors import Overloaded
 from dynamo.resp import connection
 from dynamo.resp.commands.table import COMMANDS
@@ -17,7 +17,9 @@ SECRET = b"4711081542"
 
 async def user(at, name, permissions=(), bucket="0", **change):
     """The name and password of a new user."""
-    grants = [Grant(permission, "redis", bucket) for permission in permissions]
+    grants = [
+        Grant(one) if one in OF_CLUSTER else Grant(one, "redis", bucket) for one in permissions
+    ]
     made = await at.api.users.create(name, UserChange(grant=grants, **change))
     return name, made.password
 
@@ -57,7 +59,8 @@ async def test_each_command_takes_exactly_the_grants_that_it_names(in_multi):
         for command in (command for command in COMMANDS if command.needs):
             right, wrong = ("", "0") if command.is_for_all else ("0", "1")
             assert await refusal(command, command.needs, right) != "NOPERM", command.name
-            assert await refusal(command, command.needs, wrong) == "NOPERM", command.name
+            if not OF_CLUSTER.issuperset(command.needs):  # these have no narrower scope
+                assert await refusal(command, command.needs, wrong) == "NOPERM", command.name
             for missing in command.needs:
                 others = {GET, PUT, DELETE, Permission.LIST_KEYS} - {missing}
                 assert await refusal(command, others, "") == "NOPERM", command.name

@@ -1,0 +1,50 @@
+"""How many keys a bucket has, from what each node has counted in some of its partitions."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from dynamo.core.reports.fields import Amount, Whole
+
+
+class KeySample(Struct, frozen=True, kw_only=True):
+    """The live keys that one node has found in a part of a bucket.
+
+    Attributes:
+        partitions: how many that part is; it may be a fraction of one.
+        expiring: the keys that have a TTL.
+        ttl_ms: the sum of their TTLs.
+    """
+
+    partitions: Amount = 0
+    keys: Whole = 0
+    expiring: Whole = 0
+    ttl_ms: Amount = 0
+
+
+class KeyCount(NamedTuple):
+    """The live keys of a bucket in the whole cluster.
+
+    Attributes:
+        is_estimate: they are extrapolated from a part of the bucket.
+    """
+
+    keys: int
+    expiring: int
+    mean_ttl_ms: int
+    is_estimate: bool
+
+
+def extrapolated(samples: Sequence[KeySample], partitions: int) -> KeyCount | None:
+    """The count of all partitions; None if the samples cover nothing. Hashes spread keys evenly."""
+    covered = sum(one.partitions for one in samples)
+    if covered < 2**-32:
+        return None
+    expiring = sum(one.expiring for one in samples)
+    return KeyCount(
+        keys=round(sum(one.keys for one in samples) * partitions / covered),
+        expiring=round(expiring * partitions / covered),
+        mean_ttl_ms=round(sum(one.ttl_ms for one in samples) / max(expiring, 1)),
+        is_estimate=covered != partitions,
+    )

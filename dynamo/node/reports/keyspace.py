@@ -1,0 +1,129 @@
+"""Counts the keys of the Redis databases on this node's disk, with a fixed amount of work.
+
+Each partition is counted by the first of its primaries that is up, so the samples of all nodes add
+up. A node counts whole partitions until it has seen `KEYS_MAX` keys. If not even one fits, it takes
+the beginning of that partition in the index of the hash trees, whose order is random.
+
+No value is read, and writes pay nothing for this.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Final
+
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.replica_counts import ReplicaCount
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.reports.keyspace import KeySample
+from dynamo.node.host import Host
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
+from dynamo.storage.engine import Engine, Table
+from dynamo.storage.records import after_prefix, partition_prefix
+
+DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
+
+KEYS_MAX = 2048
+"""Deleted and expired ones included. The databases that have keys share it."""
+
+FRESH_S = 1.0
+"""How long the samples are used, however many nodes ask."""
+
+_POSITIONS: Final = 2**32
+
+_Range = tuple[bytes, bytes]
+
+_Hashed = Callable[[int], tuple[list[bytes], float]]
+
+
+class KeySampler:
+    """Makes this node's part of the count of each database."""
+
+    def __init__(self, view: ClusterView, engine: Engine, stores: Stores, host: Host) -> None:
+        self._view = view
+        self._engine = engine
+        self._stores = stores
+        self._clock_s = host.clock_s
+        self._cluster_ms = host.cluster_ms
+        self._made: tuple[float, object, list[KeySample]] = -math.inf, None, []
+
+    def samples(self) -> list[KeySample]:
+        """One for each of `DATABASES`.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        stamp = self._view.ring.epoch, frozenset(self._view.reachable)
+        if self._clock_s() >= self._made[0] + FRESH_S or stamp != self._made[1]:
+            self._made = self._clock_s(), stamp, self._samples()
+        return self._made[2]
+
+    def _samples(self) -> list[KeySample]:
+        counted, hashed = cache(self._counted_here), cache(self._first_by_hash)
+        view, found = self._view, []
+        has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
+        for database in DATABASES:
+            prefix, properties = encode_bucket(database), view.properties.of(database)
+            n = properties.n_val if properties and has_data else 0
+            partitions = counted(n, view.overrides.of(prefix, n)) if n else []
+            end = after_prefix(prefix) or b""
+            ranges = [(one + prefix, one + end) for one in map(partition_prefix, partitions)]
+            held = self._engine.may_hold(Table.OBJECTS, ranges)
+            filled = [one if may else None for one, may in zip(ranges, held, strict=True)]
+            found.append((prefix, partitions, filled))
+        keys_max = KEYS_MAX // max(sum(any(filled) for *_, filled in found), 1)
+        return [self._sample(*one, keys_max, hashed) for one in found]
+
+    def _counted_here(self, n: int, count: ReplicaCount | None) -> list[int]:
+        ring, me, up = self._view.ring, self._view.me, self._view.reachable
+        return [
+            partition
+            for partition in range(ring.partitions)
+            for primaries in [ring.preference_list(partition, n, count).primaries]
+            if next((node for node in primaries if node in up), None) == me
+        ]
+
+    def _sample(
+        self,
+        prefix: bytes,
+        partitions: Sequence[int],
+        ranges: Sequence[_Range | None],
+        keys_max: int,
+        hashed: _Hashed,
+    ) -> KeySample:
+        """`ranges` has the places of each partition, or None if it has no key."""
+        places: list[bytes] = []
+        for done, bounds in enumerate(ranges):
+            left = keys_max - len(places)
+            more = self._engine.keys(Table.OBJECTS, *bounds, left + 1) if bounds else []
+            if len(more) <= left:
+                places += more
+            elif places:
+                return self._live(places, done)
+            else:
+                keys, share = hashed(partitions[done])
+                own = [self._stores.objects.place(key) for key in keys if key.startswith(prefix)]
+                # Among far larger buckets the sample may miss this one, which is not empty.
+                return self._live(own, done + share) if own else self._live(more, done + 1)
+        return self._live(places, len(ranges))
+
+    def _first_by_hash(self, partition: int) -> tuple[list[bytes], float]:
+        """Keys of any bucket, and the share of the partition that has no others."""
+        entries, has_more = self._stores.trees.index.page(partition, b"", KEYS_MAX)
+        share = (entries[-1].position + 1) / _POSITIONS if entries and has_more else 1
+        return [entry.key for entry in entries if entry.key is not None], share
+
+    def _live(self, places: Sequence[bytes], partitions: float) -> KeySample:
+        deleted, now_ms = self._stores.deleted, self._cluster_ms()
+        if deleted.held:
+            places = [place for place in places if deleted.at(place) is None]
+        entries = filter(None, map(deleted.expiring.at, places)) if deleted.expiring.held else ()
+        ttls_ms = [entry.since_ms - now_ms for entry in entries]
+        left_ms = [ttl_ms for ttl_ms in ttls_ms if ttl_ms > 0]
+        return KeySample(
+            partitions=partitions,
+            keys=len(places) - len(ttls_ms) + len(left_ms),
+            expiring=len(left_ms),
+            ttl_ms=min(sum(left_ms), 1e18),
+        )

@@ -1,0 +1,137 @@
+"""COMMAND: the table of commands as Redis describes its own. All of it follows from the rows."""
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Any, Final
+
+from dynamo.core.commands.command import SYNTAX, Plan, Row, Words, ready
+from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.replies import Failure, Reply, Status, unsupported
+from dynamo.core.datatypes.content import parse_number
+from dynamo.core.users.permissions import Permission
+from dynamo.resp.commands.command import Client
+
+_WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
+_READS: Final = frozenset({Permission.GET, Permission.LIST_KEYS})
+_ADMIN: Final = frozenset({Permission.OBSERVE, Permission.OPERATE})
+_OF_ONE_KEY: Final = _WRITES | {Permission.GET}
+
+_NO_KEYS: Final = (0, 0, 0)
+_KEY_COUNT_AT: Final = 2  # of a script
+
+_CATEGORIES: Final = {b"write": b"@write", b"readonly": b"@read", b"admin": b"@admin"}
+
+
+class Catalogue:
+    """The subcommands of COMMAND, which are rows of the table that they describe."""
+
+    def __init__(self, rows: Callable[[], Sequence[Row[Any]]]) -> None:
+        self._rows = rows
+
+    @cached_property
+    def _by_name(self) -> dict[bytes, Row[Any]]:
+        """With a row for each command that only has subcommands."""
+        rows = {row.name.encode(): row for row in self._rows()}
+        families = (name.partition(b"|")[0] for name in rows if b"|" in name)
+        return {name: Row[Any](name.decode(), -2, ()) for name in families} | rows
+
+    @cached_property
+    def _described(self) -> dict[bytes, Reply]:
+        def described(name: bytes) -> Reply:
+            below = [described(one) for one in self._by_name if one.startswith(name + b"|")]
+            return [*_description(self._by_name[name]), below]
+
+        return {name: described(name) for name in self._by_name}
+
+    @cached_property
+    def _commands(self) -> list[Reply]:
+        return [one for name, one in self._described.items() if b"|" not in name]
+
+    def info(self, _: Client, words: Words) -> Plan:
+        """COMMAND, and COMMAND INFO [name ...]."""
+        return ready([self._described.get(name.lower()) for name in words[2:]] or self._commands)
+
+    def count(self, _: Client, __: Words) -> Plan:
+        """COMMAND COUNT."""
+        return ready(len(self._commands))
+
+    def names(self, client: Client, words: Words) -> Plan:
+        """COMMAND LIST [FILTERBY PATTERN pattern]."""
+        pattern = b"*"
+        if len(words) > 2:
+            if len(words) != 5 or words[2].upper() != b"FILTERBY":
+                raise Failure(SYNTAX)
+            if words[3].upper() != b"PATTERN":
+                raise unsupported("COMMAND LIST filters only by PATTERN")
+            pattern = words[4].lower()
+        matches = Pattern(pattern, client.pace).matches_key
+        return Plan((), lambda _: [*filter(matches, self._by_name)])
+
+    def keys(self, _: Client, words: Words) -> Plan:
+        """COMMAND GETKEYS command [argument ...]."""
+        words, name = words[2:], words[2].lower()
+        row = self._by_name.get(b"%b|%b" % (name, words[1].lower())) or self._by_name.get(name)
+        if row is None:
+            raise Failure("ERR Invalid command specified")
+        if _positions(row) == _NO_KEYS and not _is_script(row):
+            raise Failure("ERR The command has no key arguments")
+        try:
+            row.require_arity(words)
+        except Failure:
+            raise Failure("ERR Invalid number of arguments specified for command") from None
+        return ready(keys_in(row, words))
+
+
+def keys_in(row: Row[Any], words: Words) -> Words:
+    """The words of a command that are keys."""
+    if _is_script(row):
+        count = max(parse_number(words[_KEY_COUNT_AT]) or 0, 0)
+        return words[_KEY_COUNT_AT + 1 :][:count]
+    first, last, step = _positions(row)
+    return words[first : last + 1 or None : step] if step else []
+
+
+def _is_script(row: Row[Any]) -> bool:
+    return Permission.SCRIPT in (row.needs or ()) and "|" not in row.name
+
+
+def _positions(row: Row[Any]) -> tuple[int, int, int]:
+    return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _OF_ONE_KEY else _NO_KEYS)
+
+
+def _description(row: Row[Any]) -> list[Reply]:
+    """Name, arity, flags, first key, last key, step, ACL categories, tips, key specifications."""
+    needs, is_script = {*(row.needs or ())}, _is_script(row)
+    writes = bool(needs & _WRITES) and Permission.SCRIPT not in needs
+    reads = row.name.endswith("_ro") or (bool(needs & _READS) and not writes)
+    has = {
+        b"write": writes,
+        b"readonly": reads,
+        b"admin": bool(needs & _ADMIN),
+        b"no_auth": row.needs is None,
+        b"movablekeys": is_script,
+    }
+    flags = [flag for flag, is_set in has.items() if is_set]
+    categories = [Status(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
+    specifications = _key_specifications(row, b"RO" if reads else b"RW")
+    name, shown = row.name.encode(), [*map(Status, flags)]
+    return [name, row.arity, shown, *_positions(row), categories, [], specifications]
+
+
+def _key_specifications(row: Row[Any], access: bytes) -> Reply:
+    first, last, step = _positions(row)
+    if _is_script(row):
+        first, kind = _KEY_COUNT_AT, b"keynum"
+        how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
+    elif step:
+        kind = b"range"
+        how = {b"lastkey": max(last - first, -1), b"keystep": step, b"limit": 0}
+    else:
+        return []
+    return [
+        {
+            b"flags": [Status(access)],
+            b"begin_search": {b"type": b"index", b"spec": {b"index": first}},
+            b"find_keys": {b"type": kind, b"spec": how},
+        }
+    ]

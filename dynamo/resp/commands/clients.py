@@ -1,0 +1,96 @@
+"""CLIENT LIST and CLIENT INFO: the Redis connections of this node, a line for each.
+
+A user sees its own connections, and with `dynamo.observe` those of all. A line has only fields that
+Redis has, since some clients refuse others, and all that redis-py takes for granted.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.commands.command import SYNTAX, Plan, Words, integer, ready
+from dynamo.core.commands.replies import OK, Failure, Prose, Reply, quoted
+from dynamo.core.users.permissions import Permission
+from dynamo.resp.commands.command import Backlog, Client
+
+_LIBRARY_BYTES_MAX: Final = 128
+_LINE_STEPS: Final = 32
+
+_NO_BACKLOG: Final = Backlog(0, 0, -1)
+_NOT_PLAIN: Final = re.compile(rb"[^!-~]")
+
+_TYPES: Final[dict[bytes, Callable[[Client], bool]]] = {
+    b"normal": lambda client: not client.subscriptions,
+    b"pubsub": lambda client: bool(client.subscriptions),
+    **dict.fromkeys((b"master", b"replica", b"slave"), lambda _: False),
+}
+
+
+def set_info(client: Client, words: Words) -> Plan:
+    """CLIENT SETINFO LIB-NAME name, or LIB-VER version."""
+    if (attribute := words[2].lower()) not in (b"lib-name", b"lib-ver"):
+        raise Failure(f"ERR Unrecognized option '{quoted(words[2])}'")
+    client.library[attribute] = words[3][:_LIBRARY_BYTES_MAX]
+    return ready(OK)
+
+
+def info(client: Client, _: Words) -> Plan:
+    """CLIENT INFO."""
+    client.pace.steps += _LINE_STEPS
+    connected = client.totals.clients.get(client.number)
+    return ready(Prose(_line(client, connected[1]() if connected else _NO_BACKLOG)))
+
+
+async def listed(client: Client, words: Words) -> Reply:
+    """CLIENT LIST [TYPE type | ID id [id ...]]."""
+    is_wanted, sees_all = _filter(words[2:]), client.may(Permission.OBSERVE)
+    lines = []
+    for other, backlog in [*client.totals.clients.values()]:
+        if is_wanted(other) and (sees_all or _user(other) == _user(client)):
+            lines.append(_line(other, backlog()))
+            client.memory.add(len(lines[-1]))
+        client.pace.steps += _LINE_STEPS
+        await client.pace.pause()
+    return Prose(b"".join(lines))
+
+
+def _filter(options: Words) -> Callable[[Client], bool]:
+    match [*(word.upper() for word in options[:1]), *options[1:]]:
+        case []:
+            return lambda _: True
+        case [b"TYPE", name]:
+            if name.lower() not in _TYPES:
+                raise Failure(f"ERR Unknown client type '{quoted(name)}'")
+            return _TYPES[name.lower()]
+        case [b"ID", *words] if words:
+            numbers = {integer(word, "ERR Invalid client ID") for word in words}
+            return lambda client: client.number in numbers
+    raise Failure(SYNTAX)
+
+
+def _user(client: Client) -> str | None:
+    return client.api.logins.name_of(client.credentials)
+
+
+def _line(client: Client, backlog: Backlog) -> bytes:
+    socket, now_s = client.socket, client.api.stopwatch_s()
+    patterns = sum(one.is_pattern for one in client.subscriptions)
+    flags = "P" * bool(client.subscriptions) + "x" * (backlog.queued >= 0)
+    user = _user(client) or ("" if client.api.logins.is_required else "default")
+    return (
+        f"id={client.number} addr={socket.peer} laddr={socket.local} fd={socket.descriptor}"
+        f" name={_plain(client.name)} age={int(now_s - socket.connected_s)}"
+        f" idle={int(now_s - client.active_s)} flags={flags or 'N'}"
+        f" db={client.database.bucket.decode()} sub={len(client.subscriptions) - patterns}"
+        f" psub={patterns} ssub=0 multi={backlog.queued} qbuf={backlog.input_bytes} qbuf-free=0"
+        f" argv-mem=0 multi-mem=0 obl=0 oll=0 omem={backlog.output_bytes}"
+        f" tot-mem={backlog.input_bytes + backlog.output_bytes} cmd={client.last_command}"
+        f" user={_plain(user.encode())} resp={client.protocol}"
+        f" lib-name={_plain(client.library.get(b'lib-name'))}"
+        f" lib-ver={_plain(client.library.get(b'lib-ver'))}\n"
+    ).encode()
+
+
+def _plain(text: bytes | None) -> str:
+    """A client's text, which cannot begin another field or line."""
+    return _NOT_PLAIN.sub(b"?", text or b"").decode()

@@ -1,0 +1,93 @@
+"""SLOWLOG: the last slow commands of this node's clients.
+
+Unlike Redis, it keeps no arguments but keys and patterns, so it can show no value and no password.
+Each subcommand acts when its reply is rendered, which keeps their order in a pipeline.
+"""
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from dynamo.core.commands.command import Plan, Words, integer
+from dynamo.core.commands.replies import OK, Failure, Lazy, Reply
+from dynamo.core.users.permissions import Permission
+from dynamo.resp.activity import Call, SlowCommand
+from dynamo.resp.commands.catalogue import keys_in
+from dynamo.resp.commands.command import Client
+
+KEYS_MAX: Final = 8
+KEY_BYTES_MAX: Final = 128
+
+_WRONG_COUNT: Final = "ERR count should be greater than or equal to -1"
+
+
+def add(client: Client, calls: Sequence[Call], took_s: float) -> None:
+    """Keep commands that were slow."""
+    activity, at_s = client.totals.activity, client.api.wall_ms() // 1000
+    for call in calls:
+        name = call[0].name.upper().encode().split(b"|")
+        entry = SlowCommand(
+            number=activity.slow_total,
+            at_s=at_s,
+            took_us=round(took_s * 1e6),
+            name=name,
+            database=client.database,
+            keys=[*map(_cut, _keys_of(call))],
+            arguments=len(call[1]) - len(name),
+            address=client.socket.peer,
+            client_name=client.name or b"",
+        )
+        activity.slow.appendleft(entry)
+        activity.slow_total += 1
+
+
+def _keys_of(call: Call) -> Sequence[bytes]:
+    command, words, plan = call
+    if plan is not None:  # also those of an EXEC; none for a command that was only queued
+        return [*dict.fromkeys(key.key for key, _ in plan.steps[:KEYS_MAX])]
+    lists_keys = Permission.LIST_KEYS in (command.needs or ())
+    return (words[1:] if lists_keys else keys_in(command, words))[:KEYS_MAX]
+
+
+def _cut(key: bytes) -> bytes:
+    more = len(key) - KEY_BYTES_MAX
+    return key if more <= 0 else b"%b... (%d more bytes)" % (key[:KEY_BYTES_MAX], more)
+
+
+def get(client: Client, words: Words) -> Plan:
+    """SLOWLOG GET [count]; -1 for all."""
+    if len(words) > 3:
+        raise Failure("ERR wrong number of arguments for 'slowlog|get' command")
+    if (count := integer(words[2], _WRONG_COUNT) if len(words) == 3 else 10) < -1:
+        raise Failure(_WRONG_COUNT)
+
+    def render(_: object) -> Reply:
+        entries = [*islice(client.totals.activity.slow, None if count < 0 else count)]
+        return Lazy(len(entries), (_shown(client, entry) for entry in entries))
+
+    return Plan((), render)
+
+
+def _shown(client: Client, entry: SlowCommand) -> Reply:
+    words = [*entry.name]
+    if client.may(Permission.LIST_KEYS, entry.database):
+        words += entry.keys
+    if (more := entry.arguments + len(entry.name) - len(words)) > 0:
+        words.append(b"... (%d more arguments)" % more)
+    address = entry.address.encode()
+    return [entry.number, entry.at_s, entry.took_us, words, address, entry.client_name]
+
+
+def length(client: Client, _: Words) -> Plan:
+    """SLOWLOG LEN."""
+    return Plan((), lambda _: len(client.totals.activity.slow))
+
+
+def reset(client: Client, _: Words) -> Plan:
+    """SLOWLOG RESET."""
+
+    def render(_: object) -> Reply:
+        client.totals.activity.slow.clear()
+        return OK
+
+    return Plan((), render)

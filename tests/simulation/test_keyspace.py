@@ -1,0 +1,43 @@
+"""The keys that INFO reports of a whole cluster."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options
+
+pytestmark = pytest.mark.simulation
+
+
+async def counted(world, node):
+    async def count(api):
+        await api.databases.count()
+        return next(iter(api.databases.counts.values()))
+
+    return await world.ask(node, count)
+
+
+def test_each_key_counts_once_and_a_frozen_node_delays_the_count_little():
+    async def scenario(world):
+        await world.start_all()
+        await redis(world, "n1", *(f"SET k{number} v" for number in range(200)))
+        await redis(world, "n2", "DEL k0", "EXPIRE k1 1000", "EXPIRE k2 1")
+        await asyncio.sleep(2)
+        for node in ("n1", "n5"):
+            found = await counted(world, node)
+            assert (found.keys, found.expiring, found.is_estimate) == (198, 1, False)
+        await asyncio.sleep(2)
+
+        world.freeze("n3")
+        began_s = world.loop.time()
+        found = await counted(world, "n1")
+        assert world.loop.time() - began_s < 0.3
+        assert (found.keys, found.is_estimate) == (pytest.approx(198, rel=0.2), True)
+
+        await asyncio.sleep(5)  # others count its partitions now
+        found = await counted(world, "n1")
+        assert (found.keys, found.is_estimate) == (198, False)
+
+    in_world(1, Options(nodes=5), scenario)

@@ -1,0 +1,206 @@
+"""What operators ask: INFO, CLIENT LIST and SLOWLOG."""
+
+import pytest
+from redis._parsers.helpers import parse_client_info, parse_info
+
+from dynamo.core.users.permissions import Permission
+from dynamo.node.reports import keyspace
+from dynamo.resp import activity
+from tests.unit.http.nodes import until
+from tests.unit.resp.talk import door, encoded
+from tests.unit.resp.test_logins import user
+
+OWNER = ("AUTH", "local-admin", "of this start")
+
+
+@pytest.fixture(autouse=True)
+def _nothing_is_cached(monkeypatch):
+    monkeypatch.setattr(keyspace, "FRESH_S", 0)
+
+
+@pytest.fixture
+def _all_is_slow(monkeypatch):
+    monkeypatch.setattr(activity, "SLOW_S", 0)
+
+
+async def info(talk, *sections):
+    return parse_info(await talk.ask("INFO", *sections))
+
+
+async def clients(talk, *options):
+    listed = await talk.ask("CLIENT", "LIST", *options)
+    return [parse_client_info(line) for line in listed.splitlines()]
+
+
+async def slow(talk):
+    return [b" ".join(entry[3]) for entry in reversed(await talk.ask("SLOWLOG", "GET", -1))]
+
+
+async def test_info_counts_the_live_keys_of_each_database():
+    async with door() as at:
+        await at.talk.pipeline(("MSET", "a", 1, "gone", 1, "k" * 600, 1), ("DEL", "gone"))
+        await at.talk.pipeline(("SET", "b", 1, "EX", 10), ("SET", "c", 1, "EX", 30))
+        await at.talk.pipeline(("SELECT", 10), ("HSET", "h", 1, 1, 2, 2), ("SELECT", 1))
+        await at.talk.pipeline(("SET", "gone", 1), ("DEL", "gone"))
+        found = await info(at.talk, "keyspace", "dynamo")
+        assert found.pop("db0") == {"keys": 4, "expires": 2, "avg_ttl": pytest.approx(20_000, 0.2)}
+        assert found == {
+            "db10": {"keys": 1, "expires": 0, "avg_ttl": 0},
+            "dynamo_keyspace_scope": "cluster",
+            "dynamo_keyspace_accuracy": "counted",
+            "dynamo_other_sections_scope": "node",
+        }
+        *_, (in_multi,) = await at.talk.pipeline(("MULTI",), ("INFO",), ("EXEC",))
+        assert b"db0:keys=4," in in_multi
+
+
+@pytest.mark.parametrize("keys_max", [600, 150], ids=["some partitions", "a part of one"])
+async def test_info_estimates_a_large_database_and_still_counts_a_small_one(monkeypatch, keys_max):
+    monkeypatch.setattr(keyspace, "KEYS_MAX", keys_max)
+    async with door() as at:
+        await at.talk.ask("MSET", *(word for key in range(1600) for word in (key, 1)))
+        await at.talk.ask("DEL", *sorted(map(str, range(1600)))[:400])
+        await at.talk.pipeline(("SELECT", 1), ("MSET", "a", 1, "b", 1))
+        looked_at, place = [], at.node.stores.deleted.at
+        at.node.stores.deleted.at = lambda one: looked_at.append(one) or place(one)
+        found = await info(at.talk)
+        assert found["db0"]["keys"] == pytest.approx(1200, rel=0.2)
+        assert (found["db1"]["keys"], found["dynamo_keyspace_accuracy"]) == (2, "estimated")
+        assert len(looked_at) <= keys_max + 2
+
+
+async def test_info_shows_the_size_of_a_database_only_with_a_grant():
+    async with door(logins="required") as at:
+        await at.talk.pipeline(OWNER, ("SET", "a", 1), ("SELECT", 1), ("SET", "a", 1))
+        for permission, shown in (
+            (Permission.GET, []),
+            (Permission.LIST_KEYS, ["db0"]),
+            (Permission.OBSERVE, ["db0", "db1"]),
+        ):
+            await at.talk.ask("AUTH", *await user(at, permission.name.lower(), [permission]))
+            assert [*await info(at.talk, "keyspace")] == shown
+
+
+async def test_info_counts_hits_and_misses_as_redis_does():
+    reads = [("GET", "a"), ("HGET", "a", 1), ("GETEX", "a", "EX", 9), ("GET", "no"), ("TTL", "no")]
+    writes = [("SET", "a", 1), ("INCR", "n"), ("DEL", "no"), ("EXPIRE", "a", 9)]
+    async with door() as at:
+        for words in (*writes, *reads):
+            await at.talk.ask(*words)
+        await at.talk.pipeline(*reads, ("MGET", "a", "a", "no"), ("GETDEL", "no"))
+        await at.talk.pipeline(("MULTI",), ("INCR", "n"), ("GET", "n"), ("EXEC",))
+        found = await info(at.talk, "stats")
+        assert (found["keyspace_hits"], found["keyspace_misses"]) == (3 + 3 + 2 + 1, 2 + 2 + 1 + 1)
+
+
+async def test_info_counts_calls_bytes_refused_connections_and_removed_keys():
+    async with door(connections_max=1) as at:
+        await at.talk.ask("GET", "a")
+        await at.talk.pipeline(("GET", "a"), ("GET",))
+        async with at.another() as refused:
+            await refused.read()
+        counters = at.node.stats.counters
+        counters.expired_keys_collected, counters.evicted_keys = 3, 5
+        found = await info(at.talk, "all")
+        sent = 2 * encoded("GET", "a") + encoded("GET") + encoded("INFO", "all")
+        answered = 2 * b"$-1\r\n" + b"-ERR wrong number of arguments for 'get' command\r\n"
+        assert found["total_net_input_bytes"] == len(sent)
+        assert found["total_net_output_bytes"] == len(answered)
+        assert (found["cmdstat_get"]["calls"], found["rejected_connections"]) == (2, 1)
+        assert (found["expired_keys"], found["evicted_keys"]) == (3, 5)
+        assert "cmdstat_get" not in await info(at.talk)
+
+
+async def test_client_list_describes_each_connection_while_it_is_open():
+    async with door() as at:
+        async with at.another() as worker, at.another() as listener:
+            await worker.pipeline(("SELECT", 3), ("CLIENT", "SETNAME", "w1"), ("MULTI",), ("PING",))
+            await listener.ask("SUBSCRIBE", "+sdown")
+            await at.talk.ask("CLIENT", "SETINFO", "lib-name", "a b\nid=9")
+            me, other, third = await clients(at.talk)
+            address = "{}:{}".format(*worker.writer.get_extra_info("sockname"))
+            wanted = {"addr": address, "name": "w1", "db": 3, "multi": 1, "flags": "x"}
+            assert other.items() >= (wanted | {"cmd": "ping", "user": "default"}).items()
+            assert (me["lib-name"], me["cmd"], third["sub"]) == ("a?b?id=9", "client|list", 1)
+            assert parse_client_info(await at.talk.ask("CLIENT", "INFO"))["id"] == me["id"]
+            for options in (("TYPE", "pubsub"), ("ID", third["id"], 99)):
+                assert [one["id"] for one in await clients(at.talk, *options)] == [third["id"]]
+        await until(lambda: at.server.totals.open == 1)
+        assert len(await clients(at.talk)) == 1
+        for wrong in (("TYPE", "x"), ("ID", "x"), ("ID",), ("junk",)):
+            assert (await at.talk.ask("CLIENT", "LIST", *wrong)).code == "ERR"
+
+
+async def test_client_list_shows_other_users_only_to_an_observer():
+    async with door(logins="required") as at, at.another() as other, at.another():
+        await other.ask("AUTH", *await user(at, "prometheus", [Permission.OBSERVE]))
+        await at.talk.ask("AUTH", *await user(at, "web", [Permission.GET]))
+        assert [one["user"] for one in await clients(at.talk)] == ["web"]
+        assert await clients(at.talk, "ID", 2) == []
+        assert [one["user"] for one in await clients(other)] == ["web", "prometheus", ""]
+
+
+@pytest.mark.usefixtures("_all_is_slow")
+async def test_no_value_and_no_password_is_shown_or_kept():
+    async with door(logins="trial") as at:
+        await at.talk.pipeline(
+            ("HELLO", 2, "AUTH", "default", "secret"),
+            ("AUTH", "secret", "in the wrong place"),
+            ("MSET", "a", "secret", "b", "secret"),
+            ("EVAL", "return 'secret'", 1, "k", "secret"),
+            ("SCRIPT", "LOAD", "return 'secret'"),
+            ("ECHO", "secret"),
+            ("KEYS", "a*"),
+        )
+        assert await slow(at.talk) == [
+            b"HELLO ... (4 more arguments)",
+            b"AUTH ... (2 more arguments)",
+            b"MSET a b ... (2 more arguments)",
+            b"EVAL k ... (3 more arguments)",
+            b"SCRIPT LOAD ... (1 more arguments)",
+            b"ECHO ... (1 more arguments)",
+            b"KEYS a*",
+        ]
+        assert b"secret" not in await at.talk.ask("CLIENT", "LIST")
+        assert "secret" not in repr(at.server.totals.activity.slow)
+
+
+@pytest.mark.usefixtures("_all_is_slow")
+async def test_the_slow_log_names_keys_only_to_those_who_may_list_them():
+    async with door(logins="required") as at:
+        await at.talk.pipeline(OWNER, ("GET", "of0"), ("SELECT", 1), ("GET", "of1"))
+        await at.talk.ask("AUTH", *await user(at, "op", [Permission.OBSERVE, Permission.LIST_KEYS]))
+        gets = [line for line in await slow(at.talk) if line.startswith(b"GET")]
+        assert gets == [b"GET of0", b"GET ... (1 more arguments)"]
+
+
+@pytest.mark.usefixtures("_all_is_slow")
+async def test_the_slow_log_is_bounded_and_can_be_reset():
+    async with door() as at:
+        await at.talk.pipeline(*[("PING",)] * 200)
+        await at.talk.ask("MGET", *(b"%d" % number * 5000 for number in range(9)))
+        newest, *others = await at.talk.ask("SLOWLOG", "GET")
+        assert (newest[0], len(others), await at.talk.ask("SLOWLOG", "LEN")) == (200, 9, 128)
+        assert len(b"".join(newest[3])) < 1300
+        assert (await at.talk.ask("SLOWLOG", "GET", -2)).code == "ERR"
+        in_order = ("SLOWLOG", "LEN"), ("SLOWLOG", "RESET"), ("SLOWLOG", "GET")
+        assert await at.talk.pipeline(*in_order) == [128, "OK", []]
+
+
+async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
+    async with door() as at:
+        now_s, read = [0.0], at.api.objects.content_in
+
+        def slowly(job):
+            now_s[0] += 0.25 * (job.key.key == b"slow")
+            return read(job)
+
+        at.api.stopwatch_s, at.api.objects.content_in = lambda: now_s[0], slowly
+        async with at.another() as talk:
+            await talk.ask("CLIENT", "SETNAME", "web")
+            for key in ("quick", "slow", "quick"):
+                await talk.ask("GET", key)
+                now_s[0] += 10
+            ((_, _, took_us, words, _, name),) = await talk.ask("SLOWLOG", "GET")
+            assert (took_us, words, name) == (250_000, [b"GET", b"slow"], b"web")
+            assert (await info(talk, "commandstats"))["cmdstat_get"]["usec"] == 250_000
