@@ -4,20 +4,25 @@ Any node serves all keys, so "the master" is only the node that this client shou
 that take clients, the one with the highest hash of its name and the client's address (rendezvous
 hashing). Clients are spread, nodes that see the same give the same answer, and a failure moves only
 the clients of the failed node. If two nodes disagree, no promise of the store is affected.
+
+"The replicas" are the nodes that follow in this order. They serve all keys too, and are not behind.
 """
 
 import hashlib
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.core.commands.command import Words
-from dynamo.core.commands.replies import Failure, Reply, quoted
+from dynamo.core.commands.replies import Encoded, Failure, Reply, quoted
 from dynamo.core.ids import Address, NodeId
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import Client, Runner, hang_up
 
+log = logging.getLogger(__name__)
+
 OTHERS_MAX: Final = 8
-"""The most other Sentinels that are listed. Some clients connect to each."""
+"""The most replicas or other Sentinels that are listed. Some clients connect to each."""
 
 
 class _Server(NamedTuple):
@@ -67,10 +72,27 @@ def _others(client: Client, servers: Sequence[_Server]) -> Sequence[_Server]:
     return [one for one in servers if one.node != client.api.config.node_id][:OTHERS_MAX]
 
 
+def _followers(servers: Sequence[_Server]) -> Sequence[_Server]:
+    """The last node that is left is its own replica, since some clients fail without one."""
+    return servers[1 : 1 + OTHERS_MAX] or servers
+
+
+def _replicas(_: Client, servers: Sequence[_Server]) -> Reply:
+    host, port = servers[0].host_and_port
+    link = {
+        b"role-reported": b"slave",
+        b"master-link-status": b"ok",
+        b"master-host": host,
+        b"master-port": port,
+        b"slave-priority": b"100",
+    }
+    return [one.fields(str(one.address).encode(), b"slave") | link for one in _followers(servers)]
+
+
 def _master(client: Client, servers: Sequence[_Server]) -> Reply:
     return servers[0].fields(client.api.cluster_name.encode(), b"master") | {
         b"role-reported": b"master",
-        b"num-slaves": b"0",
+        b"num-slaves": b"%d" % len(_followers(servers)),
         b"num-other-sentinels": b"%d" % len(_others(client, servers)),
         b"quorum": b"1",
     }
@@ -80,11 +102,23 @@ def _sentinels(client: Client, servers: Sequence[_Server]) -> Reply:
     return [one.fields(one.node.encode(), b"sentinel") for one in _others(client, servers)]
 
 
-address: Final = _answer(lambda _, servers: servers[0].host_and_port)
+_address: Final = _answer(lambda _, servers: servers[0].host_and_port)
 master: Final = _answer(_master)
 masters: Final = _answer(lambda client, servers: [_master(client, servers)])
 sentinels: Final = _answer(_sentinels)
-replicas: Final = _answer(lambda _, __: [])
+replicas: Final = _answer(_replicas)
+
+
+async def address(client: Client, words: Words) -> Reply:
+    """SENTINEL GET-MASTER-ADDR-BY-NAME name. Sentinel's clients expect null for an unknown one."""
+    try:
+        return await _address(client, words)
+    except Failure:
+        api, asked = client.api, words[2][:128].decode(errors="replace")
+        if not client.totals.logged.take("master", 1, api.stopwatch_s()):
+            fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
+            log.warning("a Redis client asks Sentinel for an unknown master", extra=fields)
+        return Encoded(b"*-1\r\n") if client.protocol == 2 else None
 
 
 def switch(

@@ -52,6 +52,40 @@ async def test_a_node_names_the_address_that_it_advertises_under_the_name_of_its
         assert "'alone'" in await at.talk.ask("SENTINEL", "MASTER", "mymaster")
 
 
+async def test_an_unknown_master_has_a_null_address_and_is_logged_once(caplog):
+    async with sentinel() as at:
+        for protocol, null in ((2, b"*-1\r\n"), (3, b"_\r\n")):
+            at.talk.send(("HELLO", protocol), ("ECHO", "next"), (*ADDRESS[:2], b"my\xffmaster"))
+            await at.talk.reader.readuntil(b"next\r\n")
+            assert await at.talk.reader.readline() == null
+    assert [record.master for record in caplog.records if hasattr(record, "asked")] == ["alone"]
+
+
+async def test_the_replicas_are_the_other_nodes_or_the_last_one_itself():
+    async def replicas(word):
+        listed = [fields(one) for one in await at.talk.ask("SENTINEL", word, "alone")]
+        assert {(one[b"flags"], one[b"master-link-status"]) for one in listed} == {
+            (b"slave", b"ok")
+        }
+        master = fields(await at.talk.ask("SENTINEL", "MASTER", "alone"))
+        assert int(master[b"num-slaves"]) == len(listed)
+        return sorted(one[b"port"] for one in listed)
+
+    async with sentinel() as at:
+        assert await replicas("REPLICAS") == [b"1"]
+        everyone = at.api.readiness.redis_nodes() | N2 | N3
+        at.api.readiness.redis_nodes = lambda: everyone
+        _, port = await at.talk.ask(*ADDRESS)
+        assert await replicas("SLAVES") == sorted({b"1", b"2", b"3"} - {port})
+
+
+async def test_the_ready_check_of_ioredis_finds_no_role_that_it_could_refuse():
+    async with sentinel() as at:
+        await at.talk.ask("CLIENT", "SETINFO", "LIB-NAME", "ioredis(app)")
+        assert b"role:" not in await at.talk.ask("info")
+        assert b"role:master" in await at.talk.ask("info", "replication")
+
+
 async def test_clients_are_spread_and_a_failure_moves_only_those_of_its_node(monkeypatch):
     async with sentinel() as at:
         everyone = at.api.readiness.redis_nodes() | N2 | N3
