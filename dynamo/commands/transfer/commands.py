@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 import click
 
@@ -40,6 +40,16 @@ _PIPE_STEP: Final = 100_000
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
 _bucket = click.argument("name", metavar="BUCKET")
+
+
+class _InputPath(click.Path):
+    """Does not repeat a URL in its error, because that may have a password."""
+
+    def fail(
+        self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None
+    ) -> NoReturn:
+        said = "it is a URL. To read Redis, give --from URL." if "://" in message else message
+        super().fail(said, param, ctx)
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
@@ -80,17 +90,24 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @options.ttl
 @options.w
 @retry_option
-@click.option("--from", "source", metavar="URL", help="Read a Redis server instead of a file.")
+@click.option(
+    "--from", "source", metavar="URL", help="Read Redis, Valkey or Kvrocks instead of a file."
+)
 @click.option("--dry-run", is_flag=True, help="With --from: only tell what can move.")
 @click.option(
     "--skip-unsupported", is_flag=True, help="With --from: go on if some keys cannot move."
+)
+@click.option(
+    "--allow-incomplete",
+    is_flag=True,
+    help="With --from: go on if the source lacks data, as a replica that is behind does.",
 )
 @click.argument("name", metavar="[BUCKET", required=False)
 @click.argument(
     "path",
     metavar="FILE]",
     required=False,
-    type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
+    type=_InputPath(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
 )
 def import_(
     urls: list[str],
@@ -108,6 +125,7 @@ def import_(
     source: str | None,
     dry_run: bool,
     skip_unsupported: bool,
+    allow_incomplete: bool,
     name: str | None,
     path: Path | None,
 ) -> None:
@@ -122,6 +140,7 @@ def import_(
 
     With --from, all databases of a Redis server are checked, copied with their expiries, and
     compared. A URL that ends in a number names one database, and BUCKET may give it another number.
+    Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     """
     importer = partial(Importer, options=write_options(w, ttl_s), replaces=replace, retry_s=retry_s)
     if source is not None:
@@ -132,7 +151,7 @@ def import_(
             )
         if importlib.util.find_spec("redis") is None:
             raise click.ClickException(f"--from needs redis-py: {command_for_extra('redis')}")
-        from dynamo.commands.transfer.from_redis import import_from
+        from dynamo.commands.transfer.from_redis.migration import import_from
 
         with _client(urls) as client:
             import_from(
@@ -143,13 +162,14 @@ def import_(
                 importer,
                 is_dry=dry_run,
                 skips_unfit=skip_unsupported,
+                allows_gaps=allow_incomplete,
                 retry_s=retry_s,
             )
         return
     if name is None or path is None:
         raise click.UsageError("Missing argument: give BUCKET and FILE, or --from URL.")
-    if dry_run or skip_unsupported:
-        raise click.UsageError("--dry-run and --skip-unsupported need --from")
+    if dry_run or skip_unsupported or allow_incomplete:
+        raise click.UsageError("--dry-run, --skip-unsupported and --allow-incomplete need --from")
     if value is not None and key is None:
         raise click.UsageError("--value needs --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):

@@ -14,10 +14,11 @@ needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs
 
 
 @contextmanager
-def redis_server(folder, *options):
-    """Its port. It keeps nothing on disk."""
+def redis_server(folder, *options, config=()):
+    """Its port. It keeps nothing on disk. `config` has the file that a Sentinel needs."""
     (port,) = free_ports(1)
-    command = ["redis-server", "--port", port, "--bind", "127.0.0.1", "--save", "", *options]
+    command = ["redis-server", *config, "--port", port, "--bind", "127.0.0.1", "--save", ""]
+    command += options
     with subprocess.Popen([*map(str, command)], cwd=folder, stdout=subprocess.DEVNULL) as server:
         try:
             while not _listens(port):

@@ -1,28 +1,32 @@
 """The course of `dynamo import --from`: a dry run, the import, and a comparison.
 
-Each of the three reads all keys of the server anew, so none of them keeps any.
+Each of the three reads all keys of the source anew, so none of them keeps any. The source is
+examined before and after them, because a comparison cannot notice keys that it never reads.
 """
 
 import itertools
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 import click
-from redis import ResponseError
 
 from dynamo.api.databases import DATABASES
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import Progress
+from dynamo.commands.printing import printable
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.exporting import all_of, list_into, listed
+from dynamo.commands.transfer.from_redis.discovery import Discovery, Topology
+from dynamo.commands.transfer.from_redis.server import SourceError
+from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Held, Source, Unfit
+from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importing import Importer, pages_of
 from dynamo.commands.transfer.records import Entry, Sibling
-from dynamo.commands.transfer.redis_source import TOO_LARGE, Held, Source, Unfit
 from dynamo.commands.transfer.requests import Requests
 from dynamo.commands.transfer.summary import Summary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
@@ -37,6 +41,7 @@ EXPIRY_SLACK_S: Final = 5.0
 
 _NAMED_MAX: Final = 5
 _REASONS_MAX: Final = 50
+_EXPIRING_FIELDS: Final = "a hash with expiring fields"
 
 
 class Target(NamedTuple):
@@ -74,7 +79,7 @@ class Findings:
 
 
 class Migration:
-    """Moves the keys of one server."""
+    """Moves the keys of one source."""
 
     def __init__(
         self,
@@ -86,29 +91,31 @@ class Migration:
     ) -> None:
         """`sizes` and `targets` are by the server's databases; one with no target cannot move."""
         self._source = source
-        self._sizes = sizes
+        self._sizes, self._total = sizes, sum(sizes.values())
         self._targets = targets
         self._limits = limits
         self._retry_s = retry_s
 
-    def check(self) -> int:
-        """The dry run. Returns how many keys cannot move."""
-        unfit, sketches, count = Findings(), Findings(), 0
-        for database, entries in self._databases("checking", unfit):
+    def check(self, name: str) -> int:
+        """The dry run. Returns how many keys cannot move, or not whole."""
+        unfit, sketches, partly, count = Findings(), Findings(), Findings(), 0
+        for database, entries in self._databases("checking", unfit, partly):
             for entry in entries:
                 count += 1
                 if entry.siblings[0].value.body.startswith(b"HYLL"):
                     sketches.add(database, entry.key, "a HyperLogLog")
-        _say(f"{many(count, 'key')} of {self._source.address} can move")
+        self._total = count + unfit.count
+        _say(f"{many(count, 'key')} of {name} can move")
         sketches.say("these move as strings, and there is no PFCOUNT here")
+        partly.say("these move without the expiries of their fields, as there is no HEXPIRE here")
         unfit.say(f"{many(unfit.count, 'key')} cannot move")
-        return unfit.count
+        return unfit.count + partly.count
 
     def copy(self) -> None:
         """The import. It stops after a page in which a key has failed."""
         summary = Summary(0)
         try:
-            for database, entries in self._databases("importing", Findings()):
+            for database, entries in self._databases("importing", Findings(), Findings()):
                 if target := self._targets.get(database):
                     target.importer.run(entries, summary.add)
                 if summary.failed:
@@ -120,9 +127,8 @@ class Migration:
     def compare(self, *, allows_unfit: bool) -> int:
         """Returns how many keys of the server are missing here, or different."""
         differing, further, equal = Findings(), Findings(), 0
-        for database, entries in self._databases(
-            "comparing", Findings() if allows_unfit else differing
-        ):
+        unfit, partly = (Findings(), Findings()) if allows_unfit else (differing, differing)
+        for database, entries in self._databases("comparing", unfit, partly):
             for page in filter(None, pages_of(entries)):
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
@@ -138,15 +144,22 @@ class Migration:
                     for key in self._source.lacks(database, keys):
                         further.add(database, key, "only here")
         _say(f"compared: {many(equal, 'key is', 'keys are')} equal")
+        if allows_unfit:
+            partly.say("except that the fields of these no longer expire")
         further.say(
             f"Redis does not have {many(further.count, 'key')}, which an import never deletes"
         )
         differing.say(many(differing.count, "key differs", "keys differ"))
         return differing.count
 
-    def _databases(self, doing: str, unfit: Findings) -> Iterator[tuple[int, Iterator[Entry]]]:
-        """The entries of each database. Keys that cannot move go to `unfit` instead."""
-        total, counted = sum(self._sizes.values()) or 1, itertools.count(1)
+    def _databases(
+        self, doing: str, unfit: Findings, partly: Findings
+    ) -> Iterator[tuple[int, Iterator[Entry]]]:
+        """The entries of each database.
+
+        Keys that cannot move go to `unfit` instead. Those that lose a part also go to `partly`.
+        """
+        total, counted = self._total or 1, itertools.count(1)
         progress = Progress(doing, total)
 
         def entries(database: int) -> Iterator[Entry]:
@@ -158,6 +171,8 @@ class Migration:
                 elif why := self._why_unfit(database, held):
                     unfit.add(database, held.key, why)
                 else:
+                    if held.has_expiring_fields:
+                        partly.add(database, held.key, _EXPIRING_FIELDS)
                     value = redis_values.as_value(held.value)
                     yield Entry(0, held.key, [Sibling(value, held.expires_at_s, redis=held.value)])
 
@@ -199,14 +214,27 @@ def _say(line: str) -> None:
     Progress.say(line, err=False)
 
 
-def _warn_of_others(source: Source) -> None:
-    with suppress(ResponseError):  # its user may be allowed only one database
-        if used := ", ".join(map(str, source.sizes(of_all=True))):
-            Progress.say(f"Warning: database {source.named} is empty. These have keys: {used}")
+def _warn(text: str) -> None:
+    Progress.say(f"Warning: {printable(text)}")
+
+
+def _warn_of_others(source: Source, named: int) -> None:
+    with suppress(SourceError):  # its user may be allowed only one database
+        if used := ", ".join(map(str, source.sizes(None))):
+            _warn(f"database {named} is empty. These have keys: {used}")
+
+
+def _require_whole(topology: Topology, outcome: str, *, allows_gaps: bool) -> None:
+    if topology.gaps and not (allows_gaps and topology.shards):
+        insist = " To import what there is anyway, give --allow-incomplete." * bool(topology.shards)
+        gaps = (f"  {printable(gap).rstrip('.')}." for gap in topology.gaps)
+        raise click.ClickException("\n".join(["the source lacks data:", *gaps, outcome + insist]))
+    for text in (*topology.gaps, *topology.warnings):
+        _warn(text)
 
 
 def import_from(
-    url: str,
+    text: str,
     database: str | None,
     client: SyncClient,
     urls: list[str],
@@ -214,12 +242,15 @@ def import_from(
     *,
     is_dry: bool,
     skips_unfit: bool,
+    allows_gaps: bool,
     retry_s: float,
 ) -> None:
-    """Import the databases of a server into those with their numbers, or one into `database`."""
-    source = Source(url)
+    """Import the databases of a URL into those with their numbers, or one into `database`."""
+    url = parse_url(text)
+    for warning in url.warnings:
+        _warn(warning)
     names = [name.decode() for _, name in DATABASES]
-    if database is not None and (database not in names or source.named is None):
+    if database is not None and (database not in names or url.database is None):
         raise click.UsageError(
             "with --from, BUCKET is a database from 0 to 15, for the one that the URL ends in"
         )
@@ -229,19 +260,22 @@ def import_from(
             "this cluster takes no keys of Redis clients: upgrade all its nodes, run `dynamo"
             " cluster upgrade`, and see that a type redis of your own has sloppy_quorum false"
         )
-    with source.connected():
-        sizes, targets = source.sizes(), {}
-        if not any(sizes.values()):
-            _warn_of_others(source)
+    with closing(Discovery(url)) as discovery:
+        before = discovery.topology()
+        _require_whole(before, "Nothing was imported.", allows_gaps=allows_gaps)
+        source = Source(before.shards, _warn)
+        sizes, targets = source.sizes(url.database), {}
+        if url.database is not None and not sizes[url.database]:
+            _warn_of_others(source, url.database)
         for number in sizes:
             if (name := database or str(number)) in names:
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
                 requests = Requests(urls, DATABASES[int(name)])
                 targets[number] = Target(bucket, importer(bucket, requests))
         migration = Migration(source, sizes, targets, limits, retry_s)
-        if migration.check() and not skips_unfit:
+        if migration.check(printable(before.name)) and not skips_unfit:
             raise click.ClickException(
-                "Nothing was imported. To import the other keys, give --skip-unsupported."
+                "Nothing was imported. To import all else, give --skip-unsupported."
             )
         if is_dry:
             return
@@ -250,4 +284,11 @@ def import_from(
             raise click.ClickException(
                 "The comparison found differences. If Redis is still in use, stop its writers and"
                 " import again with --replace."
+            )
+        after = discovery.topology()
+        _require_whole(after, "Then import again with --replace.", allows_gaps=allows_gaps)
+        if (after.shards, after.runs) != (before.shards, before.runs):
+            raise click.ClickException(
+                "Redis had a restart, a failover or a resharding meanwhile, so keys may be missing."
+                " Import again with --replace."
             )

@@ -1,0 +1,1 @@
+"""`dynamo import --from`: copies the keys of Redis, or of a server that speaks its protocol."""

@@ -1,0 +1,277 @@
+"""Finds out what a URL leads to, and which servers hold its keys.
+
+It may be a master, a replica, any node of a Redis Cluster, or a Sentinel. An import compares only
+what it has read, so each reason why these servers may lack data is reported as a *gap*.
+"""
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from dynamo.commands.transfer.from_redis.server import (
+    CommandRefused,
+    LoginRefused,
+    Server,
+    SourceError,
+)
+from dynamo.commands.transfer.from_redis.url import Login, RedisUrl
+from dynamo.core.ids import Address
+from dynamo.core.reports.wording import many
+
+SLOTS: Final = frozenset(range(16_384))
+
+CATCH_UP_S: Final = 3.0
+"""How long a replica may take to reach the offset that its master had."""
+
+_POLL_S: Final = 0.05
+_CHAIN_MAX: Final = 8  # of replicas of replicas
+
+Info = dict[str, str]
+
+
+class Shard(NamedTuple):
+    """A server to read, and the hash slots whose keys it holds."""
+
+    server: Server
+    slots: frozenset[int] = SLOTS
+
+
+@dataclass
+class Topology:
+    """What a source consists of.
+
+    Attributes:
+        name: for messages.
+        gaps: each says why the shards lack data.
+        warnings: each says what could not be checked.
+        runs: the `run_id` of each shard, which changes when its server restarts.
+    """
+
+    name: str
+    shards: list[Shard] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    runs: list[str | None] = field(default_factory=list)
+
+
+class _Node(msgspec.Struct, array_like=True):
+    """In the reply to CLUSTER SLOTS. A node that does not know its own host leaves it empty."""
+
+    host: bytes | None
+    port: int
+    id: bytes = b""
+
+
+class _SlotRange(msgspec.Struct, array_like=True):
+    first: int
+    last: int
+    master: _Node
+
+
+class Discovery:
+    """Examines the source of a URL, and owns the connections to its servers."""
+
+    def __init__(self, url: RedisUrl) -> None:
+        self._url = url
+        self._servers: dict[tuple[Address | str, Login | None], Server] = {}
+
+    def topology(self) -> Topology:
+        """The source as it is now. Raises `SourceError`."""
+        first, info = self._enter()
+        found = Topology(str(first.address))
+        if _mode(info) == "sentinel":
+            self._add_master_of_sentinel(found, first)
+            return found
+        if self._url.master or self._url.sentinel_login:
+            found.warnings.append(
+                f"{first.address} is no Sentinel, so the options for one have no effect"
+            )
+            first = self._server(first.address)
+        if _mode(info) == "cluster" or (not info and _has_slots(first)):
+            self._add_cluster(found, first)
+        else:
+            self._add(found, Shard(first), info)
+        return found
+
+    def close(self) -> None:
+        """Close all connections."""
+        for server in self._servers.values():
+            server.close()
+
+    def _server(self, address: Address | str, login: Login | None = None) -> Server:
+        logins = self._url.logins if login is None else [login]
+        return self._servers.setdefault((address, login), Server(self._url, address, logins))
+
+    def _enter(self) -> tuple[Server, Info]:
+        """The server of the URL. A Sentinel often needs no login, though its master does."""
+        server = self._server(self._url.address, self._url.sentinel_login)
+        try:
+            return server, info_of(server)
+        except LoginRefused as refusal:
+            server = self._server(self._url.address, Login())
+            with suppress(LoginRefused):
+                if _mode(info := info_of(server)) == "sentinel":
+                    return server, info
+                if info:
+                    refusal.add_note("It answers without a login, so try it without one.")
+            raise
+
+    def _add(self, found: Topology, shard: Shard, info: Info) -> None:
+        found.shards.append(shard)
+        found.runs.append(info.get("run_id"))
+        if "role" not in info:
+            found.warnings.append(
+                f"{shard.server.address} answers neither INFO nor HELLO with its role, so it may be"
+                " a replica that is behind"
+            )
+        self._check_replica(found, shard.server, info)
+
+    def _check_replica(self, found: Topology, server: Server, info: Info) -> None:
+        """Follow the replication from a server to its master."""
+        for _ in range(_CHAIN_MAX):
+            if info.get("role", "master") == "master":
+                return
+            said = f"{server.address} is a replica"
+            if info.get("master_link_status", "up") != "up":
+                found.gaps.append(
+                    f"{said} without a link to its master, so its data is old or missing. Import"
+                    " from the master"
+                )
+                return
+            try:
+                master = self._server(Address(info["master_host"], int(info["master_port"])))
+                theirs = info_of(master)
+                if theirs.get("master_replid") != info.get("master_replid"):
+                    break  # from here, that address leads to another server
+                behind_bytes = _lag_bytes(server, int(theirs["master_repl_offset"]))
+            except (SourceError, KeyError, ValueError):
+                break
+            if behind_bytes:
+                found.gaps.append(
+                    f"{said} that is {many(behind_bytes, 'byte')} behind its master. Import from"
+                    f" the master, {master.address}"
+                )
+                return
+            server, info = master, theirs
+        found.warnings.append(
+            f"{server.address} is a replica, and may be behind: it or its master does not answer"
+            " INFO. If you can, import from the master"
+        )
+
+    def _add_master_of_sentinel(self, found: Topology, sentinel: Server) -> None:
+        masters = map(_fields, sentinel.ask(("SENTINEL", "MASTERS"), list[list[Any]]))
+        by_name = {master.get("name", ""): master for master in masters}
+        name = self._url.master or (next(iter(by_name)) if len(by_name) == 1 else "")
+        if not (master := by_name.get(name, {})).get("port", "").isdecimal():
+            raise sentinel.error(
+                "it is a Sentinel, so end the URL with ?master=NAME. Its masters are:"
+                f" {', '.join(sorted(by_name)) or 'none'}"
+            )
+        server = self._server(Address(master.get("ip", ""), int(master["port"])))
+        found.name = f"the master {name} at {server.address}"
+        if {"s_down", "o_down", "failover_in_progress"} & {*master.get("flags", "").split(",")}:
+            found.gaps.append(f"the Sentinel takes {found.name} for down. Wait for the failover")
+        self._add(found, Shard(server), info_of(server))
+
+    def _add_cluster(self, found: Topology, first: Server) -> None:
+        masters, first_id = _masters(first), _own_line(first)[0]
+        found.name = f"the Redis Cluster at {first.address} ({many(len(masters), 'master')})"
+        if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
+            found.gaps.append(
+                f"{first.address} knows no master for {many(len(lacking), 'hash slot')} of its"
+                " cluster. See `redis-cli --cluster check`"
+            )
+        for node_id, (address, slots) in sorted(masters.items()):
+            # Behind a tunnel or NAT, only the address in the URL may lead to that node.
+            server = first if node_id == first_id else self._server(address)
+            try:
+                info, own, their_view = info_of(server), _own_line(server), _masters(server)
+            except SourceError as error:
+                found.gaps.append(f"the keys of one master are missing: {error}")
+                continue
+            is_agreed = own[0] == node_id in their_view and their_view[node_id][1] == slots
+            # A slot on its way is written [SLOT->-NODE]. Each of the two has some of its keys.
+            if not is_agreed or any(word.startswith("[") for word in own[8:]):
+                found.gaps.append(
+                    f"hash slots of the master {address} are moving, or its cluster disagrees about"
+                    " them. Wait until `redis-cli --cluster check` finds nothing"
+                )
+            self._add(found, Shard(server, slots), info)
+
+
+def info_of(server: Server) -> Info:
+    """The fields of INFO. For a user who may not ask that, HELLO has `mode` and `role`."""
+    try:
+        lines = _text(server.ask(("INFO",), bytes)).splitlines()
+        return dict(line.split(":", 1) for line in lines if ":" in line)
+    except CommandRefused as refusal:
+        if refusal.code == "DENIED":  # protected mode, after which it closes the connection
+            raise
+    with suppress(CommandRefused):
+        return _fields(server.ask(("HELLO", 2), list[Any]))
+    return {}
+
+
+def _mode(info: Info) -> str | None:
+    if info.get("cluster_enabled") == "1":
+        return "cluster"
+    return info.get("redis_mode") or info.get("server_mode") or info.get("mode")
+
+
+def _lag_bytes(replica: Server, offset: int) -> int:
+    """How far a replica is from an offset of its master, after `CATCH_UP_S` at most."""
+    deadline_s = time.monotonic() + CATCH_UP_S
+    while (lag := offset - int(info_of(replica)["slave_repl_offset"])) > 0:
+        if time.monotonic() > deadline_s:
+            return lag
+        time.sleep(_POLL_S)
+    return 0
+
+
+def _has_slots(server: Server) -> bool:
+    with suppress(CommandRefused):
+        return bool(server.ask(("CLUSTER", "SLOTS"), list[Any]))
+    return False
+
+
+def _masters(node: Server) -> dict[str, tuple[Address, frozenset[int]]]:
+    """By id, the masters of a cluster with their slots, as one of its nodes sees them."""
+    own_host = node.address.host if isinstance(node.address, Address) else "localhost"
+    found: dict[str, tuple[Address, set[int]]] = {}
+    for part in _ask_cluster(node, "SLOTS", list[_SlotRange]):
+        address = Address(_text(part.master.host or b"") or own_host, part.master.port)
+        _, slots = found.setdefault(_text(part.master.id), (address, set()))
+        slots.update(range(max(part.first, 0), min(part.last + 1, len(SLOTS))))
+    return {node_id: (address, frozenset(slots)) for node_id, (address, slots) in found.items()}
+
+
+def _own_line(node: Server) -> list[str]:
+    """The words of a node about itself in CLUSTER NODES: its id first, its slots from the 9th."""
+    for words in map(str.split, _text(_ask_cluster(node, "NODES", bytes)).splitlines()):
+        if len(words) > 2 and "myself" in words[2].split(","):
+            return words
+    return [""]
+
+
+def _ask_cluster(node: Server, what: str, shape: object) -> Any:  # noqa: ANN401
+    try:
+        return node.ask(("CLUSTER", what), shape)
+    except CommandRefused as refusal:
+        refusal.add_note("In a Redis Cluster, the user needs +cluster|slots +cluster|nodes.")
+        raise
+
+
+def _fields(reply: list[object]) -> Info:
+    """The texts in a list of names and values."""
+    return {
+        _text(name): _text(value)
+        for name, value in zip(reply[::2], reply[1::2], strict=False)
+        if isinstance(name, bytes) and isinstance(value, bytes)
+    }
+
+
+def _text(reply: bytes) -> str:
+    return reply.decode(errors="replace")

@@ -1,0 +1,166 @@
+"""A connection to one Redis server. Whatever goes wrong on it becomes a `SourceError`.
+
+A server may repeat the arguments of AUTH, whole or in part. So its answer to AUTH is never shown.
+"""
+
+import ssl
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+import redis
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
+
+from dynamo.commands.printing import printable
+from dynamo.commands.transfer.from_redis.url import PASSWORD_VARIABLE, Login, RedisUrl
+from dynamo.core.ids import Address
+from dynamo.errors import DynamoError
+
+Command = tuple[object, ...]
+
+_OPTIONS: Final = {"socket_timeout": 30.0, "socket_connect_timeout": 5.0}
+_RETRY: Final = Retry(ConstantBackoff(0.5), 2)
+
+
+class SourceError(DynamoError):
+    """The source cannot be read."""
+
+
+class LoginRefused(SourceError):
+    """A server needs a login, or another one."""
+
+
+class CommandRefused(SourceError):
+    """A server has answered with an error. `code` is its first word, such as NOPERM."""
+
+    code: str | None = None
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the cause is the command, and not the user's rights or the server's state."""
+        return self.code in ("ERR", None)
+
+
+class Server:
+    """Connects when it is first asked, and again after a connection that worked is lost."""
+
+    def __init__(self, url: RedisUrl, address: Address | str, logins: Sequence[Login]) -> None:
+        """`url` has the options for TLS, and `logins` are tried in turn."""
+        self.address = address
+        self._url, self._logins = url, logins
+        self._connection: Any = None  # its methods have no types
+        self._database = 0
+
+    def ask(self, command: Command, shape: object, database: int | None = None) -> Any:  # noqa: ANN401
+        """The reply to one command. See `ask_all`."""
+        return self.ask_all([command], shape, database)[0]
+
+    def ask_all(
+        self, commands: Sequence[Command], shape: object, database: int | None = None
+    ) -> list[Any]:
+        """The replies to a pipeline, each of the type `shape`. WRONGTYPE gives None.
+
+        Raises:
+            CommandRefused: the server refuses the database, or one of the commands.
+            SourceError: it cannot be reached, or a reply has another shape.
+        """
+
+        def attempt() -> list[object]:
+            if self._connection is None:
+                self._connect()
+            if database not in (None, self._database):  # some servers refuse even SELECT 0
+                self._exchange([("SELECT", database)])
+                self._database = database
+            return self._exchange(commands)
+
+        try:
+            if self._connection is None:
+                replies = attempt()
+            else:
+                replies = _RETRY.call_with_retry(attempt, lambda _: self.close())
+        # OpenSSL and redis-py raise the last three for a host name or an option of TLS.
+        except (redis.RedisError, RecursionError, ValueError, TypeError, ImportError) as error:
+            self.close()
+            raise self._explained(error) from None
+        try:
+            return [msgspec.convert(reply, shape) for reply in replies]
+        except msgspec.ValidationError:
+            raise self.error(f"its reply to {commands[0][0]} is not that of Redis") from None
+
+    def error(self, cause: str) -> SourceError:
+        """The error for a cause that lies with this server."""
+        return SourceError(f"cannot read from Redis at {self.address}: {printable(cause[:400])}")
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._connection is not None:
+            self._connection.disconnect()
+        self._connection, self._database = None, 0
+
+    def _connect(self) -> None:
+        kind: Any = redis.UnixDomainSocketConnection
+        options: dict[str, Any] = {"path": self.address}
+        if isinstance(self.address, Address):
+            kind = redis.SSLConnection if self._url.is_tls else redis.Connection
+            options = self.address._asdict()
+        options |= _OPTIONS | self._url.options
+        for user, password in self._logins:
+            self._connection = kind(
+                username=user, password=password, protocol=2, driver_info=None, **options
+            )
+            try:
+                self._connection.connect()
+                return
+            except (redis.ResponseError, redis.AuthenticationError):
+                self.close()
+        raise self._login_refused()
+
+    def _exchange(self, commands: Sequence[Command]) -> list[object]:
+        connection = self._connection
+        connection.send_packed_command(connection.pack_commands(commands))
+        replies: list[object] = []
+        refusal = None
+        for command in commands:  # all replies are read, so the connection can be used again
+            try:
+                replies.append(connection.read_response())
+            except redis.ResponseError as error:
+                replies.append(None)
+                if refusal is None and error.status_code != "WRONGTYPE":
+                    cause = f"it refuses {command[0]}: {self._reply_of(error)}"
+                    refusal = CommandRefused(str(self.error(cause)))
+                    refusal.code = error.status_code
+        if refusal is not None:
+            raise refusal
+        return replies
+
+    def _reply_of(self, error: redis.RedisError) -> str:
+        """An error as the server has sent it, without any password."""
+        code = f"{error.status_code} " if error.status_code else ""
+        text = code + str(error).removeprefix(code)
+        for _, password in self._logins:
+            text = text.replace(password, "***") if password else text
+        return text
+
+    def _login_refused(self) -> LoginRefused:
+        did = "refuses the login" if any(map(any, self._logins)) else "needs a login"
+        return LoginRefused(
+            f"Redis at {self.address} {did}: give user:password@ in the URL, or the password in"
+            f" {PASSWORD_VARIABLE}"
+        )
+
+    def _explained(self, error: Exception) -> SourceError:
+        if isinstance(error, redis.AuthenticationError):
+            return self._login_refused()
+        if isinstance(error, redis.InvalidResponse | RecursionError):
+            return self.error("it does not speak the Redis protocol; check the port")
+        if isinstance(error, redis.RedisError) and error.status_code:  # such as LOADING
+            return self.error(self._reply_of(error))
+        remedy = ""
+        if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+            remedy = "Name its authority with ?ssl_ca_certs=FILE, and use the certificate's host"
+        elif isinstance(error, redis.TimeoutError) and self._url.is_tls:
+            remedy = "If it has no TLS, begin the URL with redis://"
+        elif "reset" in str(error) or "closed" in str(error):
+            remedy = "If it needs TLS, begin the URL with rediss://" * (not self._url.is_tls)
+        return self.error(f"{str(error).rstrip('.')}. {remedy}".strip())

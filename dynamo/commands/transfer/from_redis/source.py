@@ -1,0 +1,244 @@
+"""Reads the keys of a source's shards, a few at a time. It only reads, and takes no snapshot.
+
+Sizes are asked for before values, so a key that is too large to move is never loaded.
+"""
+
+import itertools
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from redis.crc import key_slot
+
+from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
+from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, Server
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.transfers import RedisValue
+
+TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
+
+DATABASES_MAX: Final = 1024
+"""So many are looked for with SELECT. INFO names any beyond them."""
+
+EMPTY_PAGES_MAX: Final = 100_000
+"""Of SCAN, in a row. Redis searches 500 million buckets of its table with so many."""
+
+_NO_DATABASE: Final = 2**31 - 1
+"""No server has it, so one that selects it ignores SELECT, as Kvrocks does."""
+
+_PAGE: Final = tuple[bytes, list[bytes]]
+_SCAN_KEYS: Final = 500
+_READ_BYTES: Final = 2**20
+_MEMBER_BYTES: Final = 256
+"""More than Redis keeps for a member besides its texts. Those take up to twice their size."""
+
+
+class _Type(NamedTuple):
+    """The commands for a key's length and for its value."""
+
+    length: str
+    read: str
+    options: tuple[str, ...] = ()
+
+
+_TYPES: Final = {
+    b"string": _Type("STRLEN", "GET"),
+    b"hash": _Type("HLEN", "HGETALL"),
+    b"set": _Type("SCARD", "SMEMBERS"),
+    b"zset": _Type("ZCARD", "ZRANGE", ("0", "-1", "WITHSCORES")),
+}
+
+
+class Held(NamedTuple):
+    """A key with its value. `expires_at_s` is by this machine's clock, whatever the server's is."""
+
+    key: bytes
+    value: RedisValue
+    expires_at_s: float | None
+    has_expiring_fields: bool = False
+
+
+class Unfit(NamedTuple):
+    """A key that cannot move."""
+
+    key: bytes
+    why: str
+
+
+class Source:
+    """The keys of all shards. Its methods raise `SourceError`."""
+
+    def __init__(self, shards: Sequence[Shard], warn: Callable[[str], None]) -> None:
+        self._shards, self._warn = shards, warn
+        self._without_hpttl: set[Server] = set()
+
+    def sizes(self, named: int | None) -> dict[int, int]:
+        """About how many keys the named database has, or each that has any.
+
+        SCAN says whether one has any, since the DBSIZE of some servers is 0 until they count.
+        """
+        sizes = {} if named is None else {named: 0}
+        for server, _ in self._shards:
+            for database in self._databases(server) if named is None else [named]:
+                if server.ask(("SCAN", 0, "COUNT", _SCAN_KEYS), _PAGE, database) != (b"0", []):
+                    size = 0
+                    with suppress(CommandRefused):
+                        size = server.ask(("DBSIZE",), int, database)
+                    sizes[database] = sizes.get(database, 0) + max(size, 1)
+        return dict(sorted(sizes.items()))
+
+    def keys(self, database: int, bytes_max: int) -> Iterator[Held | Unfit]:
+        """All keys that exist throughout, a few perhaps twice."""
+        for shard in self._shards:
+            for keys in _scan(shard.server, database):
+                some: list[tuple[bytes, bytes]] = []
+                some_bytes = 0
+                own = _of_shard(shard, keys)
+                for key, kind, size in _measured(shard.server, database, own, bytes_max):
+                    if isinstance(size, str):
+                        yield Unfit(key, size)
+                        continue
+                    some.append((key, kind))
+                    if (some_bytes := some_bytes + size) >= _READ_BYTES:
+                        yield from self._read(shard.server, database, some)
+                        some, some_bytes = [], 0
+                yield from self._read(shard.server, database, some)
+
+    def lacks(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
+        """Those of these keys that a database does not have. A shard is asked only for its own."""
+        for shard in self._shards:
+            own = _of_shard(shard, keys)
+            exist = shard.server.ask_all([("EXISTS", key) for key in own], int, database)
+            yield from (key for key, exists in zip(own, exist, strict=True) if not exists)
+
+    def _databases(self, server: Server) -> list[int]:
+        """Those that a server has. One that refuses or ignores SELECT has only database 0."""
+        with suppress(CommandRefused):
+            server.ask_all([], None, _NO_DATABASE)
+            return [0]
+        listed = {int(name[2:]) for name in info_of(server) if re.fullmatch("db[0-9]{1,9}", name)}
+        found = {0, *listed}
+        try:
+            for database in range(1, DATABASES_MAX):
+                server.ask_all([], None, database)
+                found.add(database)
+            why = f"has more than {DATABASES_MAX} databases"
+        except CommandRefused as refusal:
+            why = "" if refusal.is_unsupported else f"refuses SELECT ({refusal.code})"
+        if why and not listed:
+            raise server.error(
+                f"it {why}, and INFO lists no database. End the URL with one, such as /0"
+            )
+        return sorted(found)
+
+    def _read(
+        self, server: Server, database: int, keys: list[tuple[bytes, bytes]]
+    ) -> Iterator[Held]:
+        """A key that has gone, or has another type by now, is left out."""
+        asked: list[Command] = []
+        for key, kind in keys:
+            asked += (_TYPES[kind].read, key, *_TYPES[kind].options), ("PTTL", key)
+        now_s = time.time()
+        replies = server.ask_all(asked, bytes | list[bytes] | int | None, database)
+        try:
+            found = [
+                Held(key, _value_of(kind, reply), None if left_ms == -1 else now_s + left_ms / 1000)
+                for (key, kind), reply, left_ms in zip(
+                    keys, replies[::2], replies[1::2], strict=True
+                )
+                if reply not in (None, []) and left_ms != -2
+            ]
+        except (ValueError, TypeError):
+            raise server.error("its reply with a value is not that of Redis") from None
+        kinds = dict(keys)
+        hashes = [held for held in found if kinds[held.key] == b"hash"]
+        expiring = self._with_expiring_fields(server, database, hashes)
+        for held in found:
+            yield held._replace(has_expiring_fields=True) if held.key in expiring else held
+
+    def _with_expiring_fields(
+        self, server: Server, database: int, hashes: list[Held]
+    ) -> set[bytes]:
+        """The keys of those that have a field with an expiry (Redis 7.4, Valkey 9)."""
+        if server in self._without_hpttl:
+            return set()
+        asked: list[Command] = [
+            ("HPTTL", held.key, "FIELDS", len(held.value), *held.value) for held in hashes
+        ]
+        try:
+            replies = server.ask_all(asked, list[int] | None, database)
+        except CommandRefused as refusal:
+            if refusal.code == "NOPERM":
+                self._warn(f"{server.address} refuses HPTTL, so expiries of fields go unnoticed")
+            elif not refusal.is_unsupported:
+                raise
+            self._without_hpttl.add(server)
+            return set()
+        pairs = zip(hashes, replies, strict=True)
+        return {held.key for held, left_ms in pairs if max(left_ms or [-1]) >= 0}
+
+
+def _of_shard(shard: Shard, keys: Sequence[bytes]) -> Sequence[bytes]:
+    if len(shard.slots) == len(SLOTS):
+        return keys
+    return [key for key in keys if key_slot(key) in shard.slots]
+
+
+def _scan(server: Server, database: int) -> Iterator[list[bytes]]:
+    """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
+    cursor, remembered, empty = b"0", b"0", 0
+    for count in itertools.count(1):
+        cursor, keys = server.ask(("SCAN", cursor, "COUNT", _SCAN_KEYS), _PAGE, database)
+        yield keys
+        if cursor == b"0":
+            return
+        empty = 0 if keys else empty + 1
+        if cursor == remembered or empty > EMPTY_PAGES_MAX:
+            raise server.error("its SCAN does not end. If it is a proxy, name the server behind it")
+        if count.bit_count() == 1:
+            remembered = cursor
+
+
+def _measured(
+    server: Server, database: int, keys: Sequence[bytes], bytes_max: int
+) -> Iterator[tuple[bytes, bytes, int | str]]:
+    """Each key with its type, and with about its bytes or else why it cannot move."""
+    types = server.ask_all([("TYPE", key) for key in keys], bytes, database)
+    kinds = dict(zip(keys, types, strict=True))
+    known = [key for key, kind in kinds.items() if kind in _TYPES]
+    asked: list[Command] = [(_TYPES[kinds[key]].length, key) for key in known]
+    lengths = dict(zip(known, server.ask_all(asked, int | None, database), strict=True))
+    several = [k for k in known if kinds[k] != b"string" and (lengths[k] or 0) <= MEMBERS_MAX]
+    used: dict[bytes, int | None] = {}
+    with suppress(CommandRefused):  # some providers refuse it
+        asked = [("MEMORY", "USAGE", key, "SAMPLES", 0) for key in several]
+        used = dict(zip(several, server.ask_all(asked, int | None, database), strict=True))
+    for key, kind in kinds.items():
+        length = lengths.get(key) or 0
+        size_bytes = used.get(key) or length * _MEMBER_BYTES
+        if kind == b"string":
+            yield key, kind, TOO_LARGE if length > bytes_max else length
+        elif length > MEMBERS_MAX:
+            yield key, kind, f"more than {MEMBERS_MAX} members"
+        elif kind in _TYPES:
+            is_large = size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES
+            yield key, kind, TOO_LARGE if is_large else size_bytes
+        elif kind != b"none":
+            yield key, kind, f"type {kind.decode(errors='replace'):.40}"
+
+
+def _value_of(kind: bytes, reply: object) -> RedisValue:
+    """In the order in which a node shows it. Raises `ValueError` for a reply of another form."""
+    if kind == b"string" and isinstance(reply, bytes):
+        return reply
+    if kind == b"string" or not isinstance(reply, list):
+        raise ValueError
+    if kind == b"set":
+        return sorted(reply)
+    pairs = zip(reply[::2], reply[1::2], strict=True)
+    if kind == b"hash":
+        return dict(sorted(pairs))
+    ranking = sorted((float(score), name) for name, score in pairs)
+    return {name: score for score, name in ranking}

@@ -1,0 +1,247 @@
+"""Parses the URL of `--from`, as applications and hosting providers write it.
+
+It takes the address, the login and TLS from the URL. An option is used, or named in a warning or
+an error. No message shows a value, because any text in a mistyped URL may be part of a password.
+"""
+
+import os
+import re
+import ssl
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import click
+from redis.connection import parse_ssl_verify_flags
+
+from dynamo.core.ids import Address
+
+PASSWORD_VARIABLE: Final = "REDISCLI_AUTH"
+
+_TLS_SCHEMES: Final = ("rediss", "valkeys")
+_SOCKET_SCHEMES: Final = ("unix", "redis+unix", "redis+socket", "valkey+unix")
+_PORTS: Final = {
+    **dict.fromkeys(("redis", "valkey", *_TLS_SCHEMES), 6379),
+    **dict.fromkeys(("sentinel", "redis-sentinel"), 26379),
+}
+_USAGE: Final = (
+    "--from needs a URL such as redis://host:6379, redis://:password@host/2,"
+    " rediss://user:password@host?ssl_ca_certs=ca.pem or unix:///run/redis.sock"
+)
+_TIMEOUT_S_MAX: Final = 86_400
+
+
+class Login(NamedTuple):
+    """The arguments of AUTH. Both are empty for no login."""
+
+    user: str = ""
+    password: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False)
+class RedisUrl:
+    """What a URL says.
+
+    Attributes:
+        address: of the server, or the path of its Unix socket.
+        database: None for all.
+        logins: to be tried in turn.
+        sentinel_login: None if a Sentinel has no login of its own.
+        master: the name by which a Sentinel knows it; "" if none is given.
+        options: arguments for the connections of redis-py.
+        warnings: about the options that have no effect.
+    """
+
+    address: Address | str
+    is_tls: bool
+    database: int | None
+    logins: tuple[Login, ...]
+    sentinel_login: Login | None
+    master: str
+    options: dict[str, Any]
+    warnings: list[str]
+
+
+class _Option(NamedTuple):
+    """`parse` raises `ValueError` or `KeyError` unless a value is as `wanted` says."""
+
+    parse: Callable[[str], object] = str
+    wanted: str = ""
+
+
+def _number(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,9}", text):
+        raise ValueError
+    return int(text)
+
+
+def _seconds(text: str) -> float:
+    if not 0 < float(text) <= _TIMEOUT_S_MAX:
+        raise ValueError
+    return float(text)
+
+
+def _path(text: str) -> str:
+    if not os.access(text, os.R_OK):
+        raise ValueError
+    return text
+
+
+def _verify_mode(text: str) -> ssl.VerifyMode:
+    if text.isdecimal():
+        return ssl.VerifyMode(int(text))
+    return ssl.VerifyMode[f"CERT_{text.upper().removeprefix('SSL.').removeprefix('CERT_')}"]
+
+
+_BOOLEANS: Final = {
+    **dict.fromkeys(("1", "t", "true", "y", "yes", "on"), True),
+    **dict.fromkeys(("0", "f", "false", "n", "no", "off"), False),
+}
+_BOOLEAN: Final = _Option(lambda text: _BOOLEANS[text.lower()], "true or false")
+_FILE: Final = _Option(_path, "a file that you can read")
+_TIMEOUT: Final = _Option(_seconds, f"more than 0 and at most {_TIMEOUT_S_MAX} seconds")
+_FLAGS: Final = _Option(parse_ssl_verify_flags, "a list of flags such as VERIFY_X509_STRICT")
+
+_OPTIONS: Final = {
+    "db": _Option(_number, "the number of a database"),
+    "username": _Option(),
+    "password": _Option(),
+    "master": _Option(),
+    "sentinel_username": _Option(),
+    "sentinel_password": _Option(),
+    "ssl": _BOOLEAN,
+    "skip_verify": _BOOLEAN,
+    # redis-py takes the following by these names.
+    "client_name": _Option(),
+    "socket_timeout": _TIMEOUT,
+    "socket_connect_timeout": _TIMEOUT,
+    "ssl_ca_certs": _FILE,
+    "ssl_ca_data": _Option(lambda text: text.encode("ascii").decode(), "certificates in PEM"),
+    "ssl_ca_path": _Option(_path, "a directory that you can read"),
+    "ssl_cert_reqs": _Option(_verify_mode, "required, optional or none"),
+    "ssl_certfile": _FILE,
+    "ssl_check_hostname": _BOOLEAN,
+    "ssl_ciphers": _Option(),
+    "ssl_exclude_verify_flags": _FLAGS,
+    "ssl_include_verify_flags": _FLAGS,
+    "ssl_keyfile": _FILE,
+    "ssl_min_version": _Option(lambda text: ssl.TLSVersion(int(text)), "771 or 772"),
+    "ssl_password": _Option(),
+    "ssl_validate_ocsp": _BOOLEAN,
+    "ssl_validate_ocsp_stapled": _BOOLEAN,
+}
+_ALIASES: Final = {
+    "database": "db",
+    "virtual_host": "db",  # Celery
+    "tls": "ssl",
+    "master_name": "master",
+    "sentinelMasterId": "master",  # Lettuce
+}
+_OF_APPLICATIONS: Final = re.compile(
+    "decode_responses|encoding(_errors)?|protocol|legacy_responses|lib_(name|version)|family"
+    "|health_check_interval|retry(_on_(timeout|error))?|socket_(keepalive|read_size|type)"
+    "|max_(connections|retries)|pool_size|(min|max)_idle_conns|((dial|read|write|pool)_)?timeout"
+)
+"""Options that tune an application's own client: redis-py, go-redis, ioredis."""
+
+
+def parse_url(text: str) -> RedisUrl:
+    """Parse a URL. A password in it needs no escapes, except for `?` and `%`.
+
+    Raises:
+        click.UsageError: it is no such URL, or an option is unknown or wrong.
+    """
+    scheme, _, rest = text.strip().partition("://")
+    scheme, (front, _, query) = scheme.lower(), rest.partition("?")
+    pairs = [
+        (_ALIASES.get(name, name), it) for name, it in parse_qsl(query, keep_blank_values=True)
+    ]
+    if "@" in query and not all(
+        it in _OPTIONS or _OF_APPLICATIONS.fullmatch(it) for it, _ in pairs
+    ):
+        raise click.UsageError(
+            "--from: write a ? in the password as %3F and an @ in an option as %40, or give the"
+            f" password in {PASSWORD_VARIABLE}"
+        )
+    try:
+        login, address, named = _parts(scheme, front)
+    except (ValueError, KeyError):
+        raise click.UsageError(_USAGE) from None
+    user, colon, password = login.partition(":")
+    # As in redis-py, the login goes before an option, and an option before the path.
+    pairs = [("username", unquote(user)), ("password", unquote(password)), *pairs, *named]
+    warnings: list[str] = []
+    options = dict(_parsed(pairs, warnings))
+    given = Login(
+        options.pop("username", ""), options.pop("password", os.environ.get(PASSWORD_VARIABLE, ""))
+    )
+    is_lone = given.user and not (colon or given.password)  # redis-cli takes it for a password
+    sentinel = Login(options.pop("sentinel_username", ""), options.pop("sentinel_password", ""))
+    return RedisUrl(
+        address=address,
+        is_tls=_take_tls(scheme, options),
+        database=options.pop("db", None),
+        logins=(given, Login("", given.user)) if is_lone else (given,),
+        sentinel_login=sentinel if any(sentinel) else None,
+        master=options.pop("master", ""),
+        options=options,
+        warnings=warnings,
+    )
+
+
+def _parts(scheme: str, front: str) -> tuple[str, Address | str, list[tuple[str, str]]]:
+    """The login, the address, and the options that the path and the fragment stand for."""
+    if scheme in _SOCKET_SCHEMES:
+        login, at, path = ("", "", front) if front.startswith("/") else front.rpartition("@/")
+        if not (at or path.startswith("/")):
+            raise ValueError
+        return login, unquote(f"/{path}" if at else path), []
+    login, _, place = front.rpartition("@")
+    parts = urlsplit(f"//{place}")
+    if not parts.hostname:
+        raise ValueError
+    address = Address(unquote(parts.hostname), parts.port or _PORTS[scheme])
+    if ((database := parts.path.strip("/")) and not database.isdecimal()) or scheme not in _PORTS:
+        raise ValueError
+    return login, address, [("db", database), ("master", unquote(parts.fragment))]
+
+
+def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple[str, Any]]:
+    """The options that are used, with their values."""
+    seen: dict[str, str] = {}
+    follows_password = False
+    for place, (name, text) in enumerate(pairs):
+        if _OF_APPLICATIONS.fullmatch(name):
+            warnings.append(f"the option {name} is for applications, and has no effect here")
+        elif name not in _OPTIONS:
+            which = "an option after the password" if follows_password else repr(name[:40])
+            raise click.UsageError(
+                f"--from does not know {which}: remove it from the URL"
+                + ", or write an & in the password as %26" * follows_password
+            )
+        elif name in seen:
+            if text not in ("", seen[name]):
+                warnings.append(f"the URL gives {name} twice, and only one counts")
+        elif text:
+            seen[name] = text
+            try:
+                yield name, _OPTIONS[name].parse(text)
+            except (ValueError, KeyError):
+                raise click.UsageError(f"--from: {name} must be {_OPTIONS[name].wanted}") from None
+        follows_password |= place > 1 and name.endswith("password")
+
+
+def _take_tls(scheme: str, options: dict[str, Any]) -> bool:
+    """Whether to use TLS. Leaves only those of its options that redis-py knows."""
+    is_tls: bool = options.pop("ssl", scheme in _TLS_SCHEMES)
+    if scheme in (_SOCKET_SCHEMES if is_tls else _TLS_SCHEMES):
+        raise click.UsageError(f"--from: the option ssl contradicts {scheme}://")
+    for name in options:
+        if name.startswith(("ssl_", "skip_verify")) and not is_tls:
+            raise click.UsageError(f"--from: {name} needs TLS, so begin the URL with rediss://")
+    if "ssl_keyfile" in options and "ssl_certfile" not in options:
+        raise click.UsageError("--from: ssl_keyfile needs ssl_certfile")
+    if options.pop("skip_verify", False):
+        options["ssl_cert_reqs"] = ssl.CERT_NONE
+    return is_tls

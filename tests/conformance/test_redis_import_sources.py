@@ -1,0 +1,200 @@
+"""`dynamo import --from` finds out what its source is, and never calls a part of it equal."""
+
+import itertools
+import tempfile
+from datetime import UTC, datetime
+
+import pytest
+from redis.crc import key_slot
+
+from chaos.host.ports import free_ports
+from dynamo.tls.authority import Authority
+from tests.conformance.redis.real_server import needs_redis
+from tests.conformance.redis.sources import lab, until
+from tests.unit.resp.talk import Error
+
+pytestmark = needs_redis
+
+KEYS = [b"key:%d" % number for number in range(90)]
+READER = ("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read", "+@connection")
+
+
+@pytest.fixture
+async def at(tmp_path):
+    async with lab(tmp_path) as made:
+        yield made
+
+
+@pytest.fixture
+async def old(at):
+    server = await at.redis()
+    await server.ask("SET", "k", "old")
+    return server
+
+
+async def is_refused(at, source, cause, **parts):
+    done = await at.imports(source, **parts)
+    assert cause in done.stderr, done.output
+    return (done.exit_code, done.stdout, await at.new.ask("DBSIZE")) == (1, "", 0)
+
+
+async def test_any_node_of_a_cluster_gives_all_of_its_keys(at):
+    nodes = await at.cluster(KEYS)
+    await at.new.ask("SET", "further", 1)
+    for node in nodes:
+        await node.ask(*READER, "+cluster|slots", "+cluster|nodes")
+    for node, login in ((nodes[1], ""), (nodes[3], "reader:secret@")):
+        done = await at.imports(node, login=login)
+        assert (done.exit_code, done.stderr) == (0, ""), done.output
+        assert "90 keys are equal" in done.stdout
+        assert "only here: 1 key (further)" in done.stdout
+    assert await at.new.ask("MGET", *KEYS) == KEYS
+    assert await at.new.ask("TTL", KEYS[0]) == pytest.approx(600, abs=60)
+
+
+async def test_a_cluster_that_cannot_be_read_whole_is_refused(at):
+    first, second, third, _ = await at.cluster(KEYS)
+    await first.ask(*READER)
+    assert await is_refused(at, first, "+cluster|slots", login="reader:secret@")
+
+    await first.ask("CLUSTER", "SETSLOT", 0, "MIGRATING", await second.ask("CLUSTER", "MYID"))
+    assert await is_refused(at, third, "moving")
+    await first.ask("CLUSTER", "SETSLOT", 0, "STABLE")
+
+    await third.ask("SHUTDOWN", "NOSAVE")
+    assert await is_refused(at, first, str(third.port))
+    done = await at.imports(first, "--allow-incomplete")
+    assert (done.exit_code, "missing" in done.output.splitlines()[-1]) == (0, True)
+    assert await at.new.ask("DBSIZE") == sum(key_slot(key) < 2 * 5462 for key in KEYS)
+
+
+async def test_a_node_that_has_joined_no_cluster_is_refused(at):
+    lone = await at.redis("--cluster-enabled", "yes", "--cluster-port", *free_ports(1))
+    assert await is_refused(at, lone, "16,384 hash slots")
+
+
+async def test_a_sentinel_gives_its_master_with_or_without_a_login_of_its_own(at, old):
+    await old.ask("CONFIG", "SET", "requirepass", "secret")
+    watch = f"sentinel monitor shop 127.0.0.1 {old.port} 1\nsentinel auth-pass shop secret\n"
+    one = await at.redis("--sentinel", config=watch)
+    assert await is_refused(at, one, f"{old.port} needs a login")
+    two = await at.redis("--sentinel", config=f"{watch}{watch.replace('shop', 'x')}requirepass own")
+    own = "?sentinel_password=own"
+    assert await is_refused(at, two, "shop, x", login=":secret@", end=own)
+    for sentinel, end in ((one, ""), (two, f"{own}&master=shop")):
+        done = await at.imports(sentinel, login=":secret@", end=end)
+        assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
+
+
+async def test_a_replica_is_read_only_while_it_is_current(at, old):
+    replica = await at.replica_of(old)
+    done = await at.imports(replica, "--dry-run")
+    assert (done.exit_code, done.stderr) == (0, "")
+    await replica.ask(*READER)
+    assert (
+        "may be behind" in (await at.imports(replica, "--dry-run", login="reader:secret@")).stderr
+    )
+
+    await replica.ask("CLIENT", "PAUSE", 60_000, "WRITE")  # the link stays up
+    await old.ask("SET", "k", "new")
+    assert await is_refused(at, replica, "behind its master")
+
+    await old.ask("SHUTDOWN", "NOSAVE", "NOW")
+    await replica.ask("CLIENT", "UNPAUSE")
+    await until(replica, ["INFO"], b"master_link_status:down")
+    assert await is_refused(at, replica, "--allow-incomplete")
+    done = await at.imports(replica, "--allow-incomplete")
+    assert (done.exit_code, "replica" in done.output.splitlines()[-1]) == (0, True)
+
+
+async def test_a_replica_that_was_never_filled_is_refused(at):
+    replica = await at.redis("--replicaof", "127.0.0.1", *free_ports(1))
+    assert await is_refused(at, replica, "replica")
+
+
+async def test_a_restart_during_the_import_is_noticed(at, old):
+    runs = itertools.count()
+
+    def answer(name, *words):
+        return b"role:master\r\nrun_id:%d" % next(runs) if name == b"INFO" else None
+
+    done = await at.imports(await at.unlike(old, answer))
+    assert (done.exit_code, "restart" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("select", ["OK", Error("ERR only one"), Error("unsupported command")])
+@pytest.mark.parametrize("end", ["", "/0"])
+async def test_a_server_that_ignores_or_refuses_select_has_one_database(at, old, select, end):
+    answers = {b"SELECT": select, b"DBSIZE": 0}  # as Kvrocks, until it is told to count
+    done = await at.imports(await at.unlike(old, lambda name, *_: answers.get(name)), end=end)
+    assert (done.exit_code, done.stderr) == (0, "")
+    assert await at.new.pipeline(("GET", "k"), ("SELECT", 1), ("DBSIZE",)) == [b"old", "OK", 0]
+
+
+async def test_a_database_beyond_the_search_is_found_or_said_to_be_unknown(at):
+    old = await at.redis("--databases", 2000)
+    await old.pipeline(READER, ("SELECT", 1999), ("SET", "far", 1))
+    assert await is_refused(at, old, "/0", login="reader:secret@")
+    assert "database 1999" in (await at.imports(old)).stdout
+
+
+@pytest.mark.parametrize(
+    ("name", "replies"),
+    [
+        (b"SCAN", [[b"1", [b"k"]], [b"2", []], [b"3", []]]),
+        (b"SCAN", ["OK"]),
+        (b"TYPE", [1]),
+        (b"STRLEN", [[]]),
+        (b"GET", [[b"a"]]),
+        (b"PTTL", [b"soon"]),
+        (b"INFO", [[[]]]),
+    ],
+)
+async def test_replies_that_redis_never_gives_end_with_an_error(at, old, name, replies):
+    turns = itertools.cycle(replies)
+    odd = await at.unlike(old, lambda asked, *_: next(turns) if asked == name else None)
+    assert await is_refused(at, odd, "cannot read from Redis")
+
+
+async def test_expiries_of_hash_fields_are_named(at, old):
+    await old.pipeline(("HSET", "tokens", "a", 1, "b", 2), ("HSET", "plain", "a", 1))
+    left_ms = {b"tokens": [-1, 60_000], b"plain": [-1]}
+    newer = await at.unlike(old, lambda name, *it: left_ms[it[0]] if name == b"HPTTL" else None)
+    done = await at.imports(newer)
+    assert (done.exit_code, "(tokens)" in done.stdout, await at.new.ask("DBSIZE")) == (1, True, 0)
+    done = await at.imports(newer, "--skip-unsupported")
+    assert (done.exit_code, "(tokens)" in done.stdout.partition("compared")[2]) == (0, True)
+    assert await at.new.ask("HLEN", "tokens") == 2
+
+
+async def test_the_urls_that_applications_have(at, tmp_path):
+    Authority(tmp_path, "shop", datetime.now(UTC)).issue("old", ["127.0.0.1"])
+    (tls_port,) = free_ports(1)
+    with tempfile.TemporaryDirectory(dir="/tmp") as short:  # a socket's path has 107 bytes at most
+        old = await at.redis(
+            *("--unixsocket", f"{short}/s", "--tls-port", tls_port, "--tls-auth-clients", "no"),
+            *("--tls-cert-file", tmp_path / "old/node.pem"),
+            *("--tls-key-file", tmp_path / "old/node.pem"),
+        )
+        await old.pipeline(("HSET", "h", "a", 1), ("CONFIG", "SET", "requirepass", "p#a/s@s"))
+        login, tls = ":p#a/s@s@", f"127.0.0.1:{tls_port}"
+        assert await is_refused(at, f"rediss://{login}{tls}", "ssl_ca_certs")
+        assert await is_refused(at, f"redis://{login}{tls}", "rediss://")
+        assert await is_refused(at, f"rediss://{login}{tls}?ssl_ca_data=x", "cannot read")
+        for url in (
+            f"valkey://p#a/s@s@127.0.0.1:{old.port}/0?decode_responses=True&protocol=3",
+            f"unix://{login}{short}/s?db=0",
+            f"rediss://{login}{tls}?ssl_cert_reqs=CERT_NONE",
+            f"valkeys://default{login}{tls}?ssl_ca_certs={tmp_path}/ca.pem",
+        ):
+            done = await at.imports(url)
+            assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
+
+
+async def test_no_error_shows_a_part_of_the_password(at, old):
+    password = "secret" * 40  # Redis repeats the first 128 bytes
+    without_auth = await at.redis("--rename-command", "AUTH", "")
+    answers = {b"AUTH": "OK", b"SCAN": Error(f"ERR not with {password}")}
+    for server in (without_auth, await at.unlike(old, lambda name, *_: answers.get(name))):
+        done = await at.imports(server, login=f":{password}@")
+        assert (done.exit_code, "secret" in done.output) == (1, False)
