@@ -8,6 +8,7 @@ from dynamo.core.moves.report import Majority, Move, MoveStatus, Wait
 from dynamo.core.reports.history import Event, History, Step
 from dynamo.core.reports.holdings import KeptHints
 from dynamo.core.reports.partitions import Partitions
+from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 from dynamo.core.reports.verdict import Health, judge
 from dynamo.core.reports.vitals import Latencies, Moving
 from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
@@ -46,7 +47,29 @@ def history():
     return History(until_ms=NOW_MS, step_ms=STEP_MS, steps=steps, events=events, silent=["n17"])
 
 
-async def thirty_nodes(tab, *, per_machine=1, down=("n17",)):
+def regions():
+    problem = "us does not share it; run `dynamo region share` there"
+    share = {"bucket_type": "redis", "among": ["eu", "us"], "claims": "", "stage": "serving"}
+    return Regions(
+        name="eu",
+        regions=[
+            RegionStatus(name="us", state="linked", lag_ms=90, compared_ms_ago=5000),
+            RegionStatus(name="asia", state="linked", problem="no answer", queued_keys=123_456),
+        ],
+        shares=[
+            ShareStatus(bucket="0", keys_received=12_345_678, dead_keys=123_456, **share),
+            ShareStatus(bucket="1", problem=problem, **share),
+        ],
+    )
+
+
+async def thirty_nodes(tab, **how):
+    for name, answer in of_thirty_nodes(**how).items():
+        await tab.can(f"/admin/{name}", msgspec.to_builtins(answer))
+
+
+def of_thirty_nodes(*, per_machine=1, down=("n17",)):
+    """The reports by their paths below `/admin/`."""
     moving = Moving(partitions=20, waits={"n17": "does not answer"})
     of_nodes = {f"n{number}": vitals(number) for number in range(1, 31)}
     of_nodes["n23"] |= {"room_bytes": 10**8, "is_unprotected": True}
@@ -61,7 +84,7 @@ async def thirty_nodes(tab, *, per_machine=1, down=("n17",)):
         **of_nodes,
     )
     replicas = replicas_of([one.node for one in now.nodes[:-1]], 3)
-    answers = {
+    return {
         "health": Health(
             node="n1",
             cluster="large",
@@ -100,5 +123,3 @@ async def thirty_nodes(tab, *, per_machine=1, down=("n17",)):
             nodes=[],
         ),
     }
-    for name, answer in answers.items():
-        await tab.can(f"/admin/{name}", msgspec.to_builtins(answer))

@@ -351,3 +351,27 @@ async def test_a_type_of_maps_is_created_and_a_map_is_changed_by_an_operation(ta
     await tab.confirm("Change")
     changed = (await (await page.request.get(url)).json())["value"]
     assert changed == {"city_register": "Oslo", "visits_counter": 2**53 + 1}
+
+
+async def test_a_star_at_the_end_searches_in_either_field(tab, client):
+    page, found = tab.page, tab.page.locator(".found tbody th")
+    for key in ("session:1", "session:12", "session:2", "star*"):
+        await client.bucket("starred").put(key, b"x", content_type="text/plain", w="all")
+    await tab.open("keys/fruit/apple")
+    field = page.get_by_label("Bucket/key")
+    await field.fill("starred/session:1*")
+    await field.press("Enter")
+    await expect(found).to_have_text(["session:1", "session:12"])
+    await page.get_by_label("Key begins with").fill("session:2*")
+    await expect(found).to_have_text(["session:2"])
+    await field.fill("star*")
+    await field.press("Enter")
+    await page.get_by_role("link", name="star*").click()
+    await tab.shows("starred/star* has one value", "h1")
+
+    await tab.open("keys")
+    await page.reload()  # no bucket is chosen
+    await field.fill("session:1*")
+    await field.press("Enter")
+    await tab.shows("in database 0")
+    await expect(page.get_by_label("Key begins with")).to_have_value("session:1")

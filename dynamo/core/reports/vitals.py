@@ -75,6 +75,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
         refills: it lost its disk and does not have all its data back.
         is_empty: it surely holds no key.
         keys_repaired: by reads and by anti-entropy, since its start.
+        evicted_keys: that it deleted to free space, since its start; null before 0.4.0.
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         duplicates: the names that it saw used by a second process, with that one's address.
@@ -103,6 +104,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     refills: bool = False
     is_empty: bool = False
     keys_repaired: Whole = 0
+    evicted_keys: Whole | None = None
     pacing_rate: Amount = 0
     serves: bool = True
     duplicates: Mapping[NodeId, str] = {}

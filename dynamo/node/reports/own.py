@@ -74,6 +74,7 @@ class OwnReports:
             refills=self._stores.refill.nodes_left > 0,
             is_empty=not (trees.ns() or trees.unloaded()),
             keys_repaired=int(sum(map(recorder.read, repairs))),
+            evicted_keys=int(recorder.read("evicted_keys")),
             pacing_rate=round(recorder.read("pacing_rate")),
             serves=self._is_serving(),
             duplicates=self.duplicates(),

@@ -5,6 +5,7 @@ import { answer, sweep } from "../lib/answers.js";
 import { h, patch } from "../lib/dom.js";
 import { readJson } from "../lib/http.js";
 import { fromParts } from "../lib/names.js";
+import { isolated } from "../lib/widgets.js";
 import { overviewView } from "../overview/view.js";
 import { ringView } from "../ring/view.js";
 import { trafficView } from "../traffic/view.js";
@@ -53,10 +54,14 @@ function drawPage() {
   };
   const title = `${view.title} – ${health.cluster}`;
   if (document.title !== title) document.title = title;
-  patch(header, [banner(page, VIEWS, view)]);
+  patch(header, [isolated("The menu", () => banner(page, VIEWS, view))]);
   patch(main, [
     page.isOld && error && silenceNotice(health, ageMs, error),
-    h("div.column", { key: view.id }, view.draw(page)),
+    h(
+      "div.column",
+      { key: view.id },
+      isolated(view.title, () => view.draw(page)),
+    ),
   ]);
   patch(footer, [rightsNote(rights)]);
 }

@@ -5,8 +5,8 @@ import { h, redraw } from "../lib/dom.js";
 import { byName, many } from "../lib/format.js";
 import { readNames, url } from "../lib/http.js";
 import { bucketsPath, keysPath } from "../lib/names.js";
-import { card, heading, keyLink, without } from "../lib/widgets.js";
-import { keySearch } from "./search.js";
+import { card, heading, isolated, keyLink, without } from "../lib/widgets.js";
+import { keySearch, setPrefix } from "./search.js";
 import { bucketTypes } from "./types.js";
 
 const PAGE = 50;
@@ -26,6 +26,14 @@ function chooseBucket(bucket) {
   requestAnimationFrame(() =>
     document.querySelector(".search")?.scrollIntoView({ block: "nearest" }),
   );
+}
+
+/** Show the keys of a bucket that begin with a text. */
+export function searchByPrefix({ bucket_type, bucket }, prefix) {
+  chosen.bucket_type = bucket_type;
+  location.hash = "keys";
+  setPrefix({ bucket_type, bucket }, prefix);
+  chooseBucket(bucket);
 }
 
 export const chosenBucket = ({ bucket_type, bucket } = chosen) =>
@@ -51,7 +59,9 @@ export function bucketLists({ mayWrite, health }) {
       ),
       bucketList(bucketButton),
     ),
-    bucket == null ? h("div.wide", hotKeys()) : keySearch(chosenBucket(), health.level, firstKey()),
+    bucket == null
+      ? h("div.wide", hotKeys())
+      : isolated("Keys", () => keySearch(chosenBucket(), health.level, firstKey())),
   );
 }
 

@@ -26,11 +26,23 @@ function searchIn(bucket) {
   return search;
 }
 
+export function setPrefix(bucket, prefix) {
+  const typed = { ...NOTHING, prefix };
+  const mine = searchIn(bucket);
+  Object.assign(mine, { typed, asked: typed, pages: 1, look: mine.look + 1, rows: [] });
+}
+
+/** A `*` at the end means what the field means anyway. */
+const withoutStar = (asked) => ({ ...asked, prefix: asked.prefix.replace(/\*$/, "") });
+
 function type(changes, afterMs = TYPING_MS) {
   const mine = search;
   mine.typed = { ...mine.typed, ...changes };
   clearTimeout(mine.timer);
-  mine.timer = setTimeout(() => change({ asked: mine.typed, pages: 1 }, mine), afterMs);
+  mine.timer = setTimeout(
+    () => change({ asked: withoutStar(mine.typed), pages: 1 }, mine),
+    afterMs,
+  );
   redraw();
 }
 
@@ -59,7 +71,15 @@ export function keySearch(bucket, level, whenEmpty) {
     form(typed),
     rows.length > 0 && table(bucket, rows),
     lack ? h("p.note", lack) : (error || !rows.length) && caveat(entries.at(-1)),
-    data && !rows.length && (isAll ? whenEmpty : h("p.note", "No key matches.")),
+    data &&
+      !rows.length &&
+      (isAll
+        ? whenEmpty
+        : h(
+            "p.note",
+            "No key matches.",
+            /[*?]/.test(asked.prefix) && " Only a * at the end is a wildcard.",
+          )),
     (data?.hasMore || (data?.continuation && pages === PAGES_MAX)) &&
       h("p.note", "There are more. Narrow the search to see them."),
     !lack &&

@@ -4,38 +4,46 @@ import { answer, askAgain } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
-import { caveat, columns, heading, keyField, sign } from "../lib/widgets.js";
-import { bucketLists, chosenBucket } from "./buckets.js";
+import { caveat, columns, heading, isolated, keyField, sign } from "../lib/widgets.js";
+import { bucketLists, chosenBucket, searchByPrefix } from "./buckets.js";
 import { datatypeOf, datatypeView } from "./datatype.js";
 import { editor } from "./editor.js";
 import { hasExpired, isAlive } from "./values.js";
 
 export function keysView(page) {
-  const { name, health } = page;
+  const { name } = page;
   const path = name && `/admin/copies/${shortPath(name)}`;
   const reload = () => askAgain(path);
-  const field = keyField("keys", name, "Look up", reload, name ?? chosenBucket());
+  const field = keyField("keys", name, "Look up", reload, {
+    within: name ?? chosenBucket(),
+    onPrefix: searchByPrefix,
+  });
   if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
   // Never polled: a write must replace only the values that its author has looked at.
   const entry = answer(path);
   const key = entry.data;
   return [
     field,
-    h(
-      "section",
-      h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
-      key && h("p.lead", remarks(key, health)),
-      key &&
-        h(
-          "p.note",
-          `Read ${duration(performance.now() - entry.receivedMs)} ago. `,
-          h("button.link", { onclick: reload }, "Look again"),
-        ),
-      caveat(entry),
-    ),
-    key && (datatypeOf(key) ? datatypeView : editor)(page, key, reload),
-    key && replicas(key, page),
+    isolated("Key", () => summary(entry, page, reload)),
+    key && isolated("Values", () => (datatypeOf(key) ? datatypeView : editor)(page, key, reload)),
+    key && isolated("Replicas", () => replicas(key, page)),
   ];
+}
+
+function summary(entry, { name, health }, reload) {
+  const key = entry.data;
+  return h(
+    "section",
+    h("h1", { "aria-live": "polite" }, h("bdi", label(name)), key && ` ${headline(key)}`),
+    key && h("p.lead", remarks(key, health)),
+    key &&
+      h(
+        "p.note",
+        `Read ${duration(performance.now() - entry.receivedMs)} ago. `,
+        h("button.link", { onclick: reload }, "Look again"),
+      ),
+    caveat(entry),
+  );
 }
 
 function replicas({ partition, copies }, { name, health }) {

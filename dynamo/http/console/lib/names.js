@@ -67,6 +67,6 @@ export function fromField(text, types, within) {
 }
 
 export function forField(name) {
-  const needsPath = parts(name).some((part) => /[/\p{Cc}\p{Cs}]/u.test(part));
+  const needsPath = parts(name).some((part) => /[/\p{Cc}\p{Cs}]|\*$/u.test(part));
   return needsPath ? objectPath(name) : label(name);
 }

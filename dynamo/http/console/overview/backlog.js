@@ -3,7 +3,7 @@
 import { answer, topology } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { clock, duration, listed, many, number, size, sum } from "../lib/format.js";
-import { card, facts, meter, without } from "../lib/widgets.js";
+import { card, facts, isolated, meter, prose, without } from "../lib/widgets.js";
 
 const ROWS_MAX = 6;
 
@@ -15,7 +15,7 @@ export function backlog(health, silent) {
   const stamp = health.moving.partitions ? "moving" : topology(health);
   return h(
     "div.thirds",
-    h("section", hints(heard)),
+    isolated("Hints", () => h("section", hints(heard))),
     card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
       repair(data, heard),
     ),
@@ -38,7 +38,10 @@ function hints(nodes) {
     .map((one) => [one.node, count(one.vitals.hints)])
     .filter(([, kept]) => kept)
     .sort((a, b) => b[1] - a[1]);
-  const oldest = duration(1000 * Math.max(...all.map((kept) => kept.oldest_age_s)));
+  const agesS = all.map((kept) => kept.oldest_age_s);
+  const oldest = agesS.includes(null)
+    ? "of unknown age"
+    : `${duration(1000 * Math.max(...agesS))} old`;
   return [
     h(
       "h2",
@@ -57,7 +60,7 @@ function hints(nodes) {
     h(
       "p.note",
       `A hint is a write that is kept for a node until it is back. `,
-      `${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}, the oldest ${oldest} old.`,
+      `${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}, the oldest ${oldest}.`,
     ),
   ];
 }
@@ -87,7 +90,7 @@ function tombstones(each, nowMs, silent) {
   const rows = [...reasons]
     .sort((a, b) => b[1] - a[1])
     .slice(0, ROWS_MAX)
-    .map(([reason, count]) => [reason === "settling" ? SETTLING : reason, number(count)]);
+    .map(([reason, count]) => [reason === "settling" ? SETTLING : prose(reason), number(count)]);
   const oldestMs = Math.min(...reports.map((report) => report.oldest_ms ?? Infinity));
   if (oldestMs < Infinity) rows.push(["Oldest", duration(nowMs - oldestMs)]);
   const expiredKeys = reports.map((report) => report.expired).filter((one) => one.keys);
@@ -120,5 +123,5 @@ function expired(ofNodes) {
   );
   const obstacle = ofNodes.find((one) => one.obstacle)?.obstacle;
   const said = `${copies} (${size(sum(ofNodes, (one) => one.bytes))})`;
-  return ofNodes.length > 0 && h("p", obstacle ? `${said}: ${obstacle}.` : `${said}.`);
+  return ofNodes.length > 0 && h("p", obstacle ? prose(`${said}: ${obstacle}.`) : `${said}.`);
 }

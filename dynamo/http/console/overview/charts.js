@@ -3,7 +3,7 @@
 import { answer, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
 import { clock, latency, many, number, percent, rate } from "../lib/format.js";
-import { card, heading, slider, without } from "../lib/widgets.js";
+import { card, heading, isolated, slider, without } from "../lib/widgets.js";
 
 const SPAN_MS_MIN = 4 * 60_000;
 
@@ -47,7 +47,8 @@ export function charts(health, silent) {
   const cards = CHARTS.map((kind) => card(kind.title, entry, (history) => chart(kind, history)));
   return [
     h("div.thirds", cards),
-    entry.data && [eventList(entry.data.events), without(entry.data.silent, silent)],
+    entry.data &&
+      isolated("Events", () => [eventList(entry.data.events), without(entry.data.silent, silent)]),
   ];
 }
 

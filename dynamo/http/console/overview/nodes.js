@@ -41,16 +41,17 @@ export function nodeTable(health) {
     (group, at) => showsAll || !folds || at < ROWS_FOLDED || worst(group) <= RANKS.trouble,
   );
   const hasMachines = groups.some((group) => group.machine);
+  const evicted = sum(nodes, (one) => one.vitals?.evicted_keys ?? 0);
   const toggle = () => {
     showsAll = !showsAll;
     redraw();
   };
   return h(
     "section",
-    heading(
-      title(nodes.length - verdict.away.length, nodes.length),
-      `Cluster level ${health.level}. Figures of the last minute`,
-    ),
+    heading(title(nodes.length - verdict.away.length, nodes.length), [
+      health.level && `Cluster level ${health.level}. `,
+      "Figures of the last minute",
+    ]),
     h(
       "table.stacking",
       columns([hasMachines ? "Machine, node" : "Node", "Version", "State"], FIGURES),
@@ -61,6 +62,11 @@ export function nodeTable(health) {
         ),
       ),
     ),
+    evicted > 0 &&
+      h(
+        "p.note",
+        `${many(evicted, "key was", "keys were")} evicted to free space since the nodes started.`,
+      ),
     health.can_upgrade &&
       h(
         "p.note",
@@ -153,6 +159,7 @@ function details({ http, zone, machine, version, vitals }) {
     Version: version,
     Uptime: vitals?.uptime_s != null && duration(1000 * vitals.uptime_s),
     Keys: vitals?.keys != null && number(vitals.keys),
+    "Evicted keys": vitals?.evicted_keys != null && number(vitals.evicted_keys),
     Data: vitals && size(vitals.held_bytes),
     "Free space": vitals && size(vitals.room_bytes),
   }).filter(([, value]) => value);

@@ -5,7 +5,7 @@ import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { clock, listed, many } from "../lib/format.js";
 import { encode } from "../lib/names.js";
-import { card, prose, sign } from "../lib/widgets.js";
+import { card, isolated, prose, sign } from "../lib/widgets.js";
 import { moveCard } from "../ring/moves.js";
 import { backlog } from "./backlog.js";
 import { charts } from "./charts.js";
@@ -19,9 +19,9 @@ export function overviewView(page) {
   // The verdict says that the figures of these nodes are not known, so no card repeats it.
   const silent = health.nodes.filter((one) => !one.vitals).map((one) => one.node);
   return [
-    verdictCard(page),
+    isolated("Verdict", () => verdictCard(page)),
     moving && card("Moves", moving, moveCard),
-    nodeTable(health),
+    isolated("Nodes", () => nodeTable(health)),
     regionsCard(health),
     charts(health, silent),
     backlog(health, silent),
@@ -45,10 +45,15 @@ function verdictCard({ health, isOld, mayWrite }) {
     verdict.live.slice(0, -1).some(Boolean) && replicaBar(verdict.live),
     h(
       "dl.questions",
-      question("Do clients notice?", verdict.clients, " ", h("span.muted", verdict.unknown)),
-      question("And after the next failure?", verdict.next_failure),
+      question(
+        "Do clients notice?",
+        prose(verdict.clients),
+        " ",
+        h("span.muted", prose(verdict.unknown)),
+      ),
+      verdict.next_failure && question("And after the next failure?", prose(verdict.next_failure)),
       !isIdle && [
-        question("Can it wait?", verdict.can_wait),
+        question("Can it wait?", prose(verdict.can_wait)),
         question(
           "What to do",
           prose(verdict.to_do),
@@ -72,12 +77,12 @@ function verdictCard({ health, isOld, mayWrite }) {
 
 /** The cause is large, and the figures after its colon are not. */
 function headline(sentence) {
-  const [, cause, figures] = /^(.*?): (.*)$/.exec(sentence) ?? [null, sentence];
-  return h("h1", cause, figures && [h("span.unseen", ": "), h("small", figures)]);
+  const [, cause, figures] = /^([^`]*?): (.*)$/.exec(sentence) ?? [null, sentence];
+  return h("h1", prose(cause), figures && [h("span.unseen", ": "), h("small", prose(figures))]);
 }
 
 const finding = ({ tone, sentence, to_do }) =>
-  h("li", sign(tone, sentence), tone !== "ok" && [" ", prose(to_do)]);
+  h("li", sign(tone, prose(sentence)), tone !== "ok" && [" ", prose(to_do)]);
 
 function replicaBar(live) {
   const n = live.length - 1;

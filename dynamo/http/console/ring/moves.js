@@ -2,7 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { duration, listed, many, number, size } from "../lib/format.js";
-import { meter, sign } from "../lib/widgets.js";
+import { meter, prose, sign } from "../lib/widgets.js";
 
 const VERBS = {
   joining: ["joins", "join"],
@@ -25,7 +25,7 @@ export function moveCard({
   });
   const gaining = nodes.filter((one) => one.copies_then > one.copies_now).map((one) => one.node);
   const all = copies_done + copies_moving;
-  const warning = (text) => h("p.note", sign("warn", text));
+  const warning = (text) => h("p.note", sign("warn", prose(text)));
   return [
     h(
       "h2",

@@ -4,7 +4,7 @@ import { answer, askAgain, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
 import { byName, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
-import { card, caveat, heading, keyField, keyLink } from "../lib/widgets.js";
+import { card, caveat, heading, isolated, keyField, keyLink } from "../lib/widgets.js";
 import { drawing } from "./drawing.js";
 import { moveCard } from "./moves.js";
 
@@ -25,8 +25,7 @@ export function ringView({ health, name }) {
   const moving = health.moving.partitions > 0 && answer("/admin/moves", { everyS: 4, stamp });
   const keyPath = name && `/admin/copies/${shortPath(name)}`;
   const key = name && answer(keyPath, { stamp });
-  const moves = moving.data?.moves ?? [];
-  const ring = table.data && ringOf(table.data, health, moves, key?.data);
+  const ring = () => ringOf(table.data, health, moving.data?.moves ?? [], key?.data);
   const again = () => {
     point(null);
     askAgain(keyPath);
@@ -34,12 +33,12 @@ export function ringView({ health, name }) {
   return h(
     "div.ring-page",
     h("h1.unseen", "Ring"),
-    card("Partitions", table, () => [
+    card("Partitions", table, ({ replicas }) => [
       heading(
-        `${many(ring.replicas.length, "partition")}, each on ${many(ring.replicas[0].length, "node")}`,
+        `${many(replicas.length, "partition")}, each on ${many(replicas[0].length, "node")}`,
         "Point at a partition to see its nodes",
       ),
-      drawing(ring, point),
+      drawing(ring(), point),
     ]),
     h(
       "div.column",
@@ -48,7 +47,11 @@ export function ringView({ health, name }) {
         "section",
         keyField("ring", name, "Locate", again),
         key && caveat(key),
-        h("div", { "aria-live": "polite" }, ring && lookup(ring, name)),
+        h(
+          "div",
+          { "aria-live": "polite" },
+          table.data && isolated("Preference list", () => lookup(ring(), name)),
+        ),
       ),
     ),
   );

@@ -1,0 +1,153 @@
+"""Each card with what is not known, and beside a card that cannot be drawn."""
+
+import re
+from collections.abc import Mapping
+
+import msgspec
+import pytest
+from msgspec.structs import fields, replace
+from playwright.async_api import expect
+
+from dynamo.core.reports.evidence import Finding, Tone
+from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
+from dynamo.core.reports.traffic import HotKey, NotableRequest, Traffic
+from tests.console.canned import NOW_MS, of_thirty_nodes, regions
+
+pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
+
+NO_WORDS = re.compile(r"\b(null|undefined|NaN|Infinity|Invalid)\b|\[object|`|cannot be shown")
+
+READS = {
+    "overview": ("health", "history", "moves", "regions", "each/tombstones"),
+    "ring/fruit/apple": ("health", "partitions", "moves", "copies/fruit/apple"),
+    "keys/fruit/apple": ("health", "copies/fruit/apple"),
+    "traffic": ("health", "traffic"),
+}
+"""The reports that each view shows."""
+
+
+@pytest.fixture
+def reports():
+    """By their paths below `/admin/`; `serve` adds the copies of a key."""
+    made, name = of_thirty_nodes(), ("default", "fruit", "apple")
+    first, *others = made["health"].nodes
+    first = replace(first, vitals=replace(first.vitals, regions=regions(), evicted_keys=1234))
+    waits = [WaitingKeys(reason="settling", count=2, keys=[])]
+    held = Tombstones(node="n1", held=2, owned=2, oldest_ms=NOW_MS, settling_s_max=9, waits=waits)
+    receipt = {"read": {"replicas": [{"node": "n2", "answer": "silent"}]}}
+    slow = NotableRequest(*name, "n1", NOW_MS, "get", 60, "timeout", receipt)
+    return made | {
+        "health": replace(made["health"], nodes=[first, *others]),
+        "regions": regions(),
+        "each/tombstones": {"n1": held, "n17": None},
+        "traffic": Traffic(requests_s=9, hot=[HotKey(*name, 3, 1)], notable=[slow], silent=[]),
+    }
+
+
+async def serve(tab, reports):
+    """Answer with these reports, also after they were changed."""
+    copies = await tab.page.request.get(f"{tab.url}/admin/copies/fruit/apple")
+    reports["copies/fruit/apple"] = msgspec.json.decode(await copies.body(), type=KeyCopies)
+    for path in reports:
+        await tab.page.route(
+            f"**/admin/{path}",
+            lambda route, _, path=path: route.fulfill(json=msgspec.to_builtins(reports[path])),
+        )
+
+
+async def drawn_anew(tab, view):
+    await tab.page.goto("about:blank")
+    await tab.open(view)
+
+
+def with_nulls(value, is_chosen):
+    """A report in which the chosen fields are null, of those whose types allow it."""
+    if isinstance(value, msgspec.Struct):
+        changes = {
+            field.name: None
+            if type(None) in getattr(field.type, "__args__", ())
+            and is_chosen(f"{type(value).__name__}.{field.name}")
+            else with_nulls(getattr(value, field.name), is_chosen)
+            for field in fields(value)
+        }
+        return replace(value, **changes)
+    if isinstance(value, Mapping):
+        return {name: with_nulls(one, is_chosen) for name, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [with_nulls(one, is_chosen) for one in value]
+    return value
+
+
+@pytest.mark.parametrize("view", READS)
+@pytest.mark.parametrize("known", [["NodeHealth.vitals"], []], ids=["figures", "whole nodes"])
+async def test_every_card_is_drawn_with_all_that_may_be_unknown(tab, reports, view, known):
+    await serve(tab, reports)
+    for path in READS[view]:
+        reports[path] = with_nulls(reports[path], lambda field: field not in known)
+    await tab.open(view)
+    for opener in await tab.page.locator("tbody th button").all():
+        await opener.click()
+    assert not NO_WORDS.findall(await tab.page.text_content("body"))
+    if view == "overview":
+        await tab.shows("the oldest of unknown age" if known else "No report came")
+        await expect(tab.page.get_by_text("lag unknown")).to_have_count(2 if known else 0)
+        await expect(tab.page.get_by_text("Cluster level")).to_have_count(0)
+
+
+@pytest.mark.parametrize(
+    ("view", "path", "field", "titles"),
+    [
+        ("overview", "regions", "shares", ["Regions"]),
+        ("overview", "history", "events", ["Requests", "Read latency", "Write latency", "Events"]),
+        ("overview", "moves", "waits", ["Moves"]),
+        ("overview", "health", "verdict.live", ["Verdict"]),
+        ("overview", "health", "verdict.troubles", ["Nodes"]),
+        ("ring/fruit/apple", "partitions", "replicas", ["Partitions", "Preference list"]),
+        ("keys/fruit/apple", "copies/fruit/apple", "siblings", ["Key", "Values"]),
+        ("traffic", "traffic", "hot", ["Hot keys"]),
+    ],
+)
+async def test_a_card_that_cannot_be_drawn_says_so_and_stops_no_other(
+    tab, reports, view, path, field, titles
+):
+    tab.excused, headings = ["cannot be shown"], tab.page.locator("main section")
+    await serve(tab, reports)
+    await tab.open(view)
+    cards = await headings.count()
+    damaged = reports[path] = msgspec.to_builtins(reports[path])
+    *outer, name = field.split(".")
+    (damaged[outer[0]] if outer else damaged)[name] = None
+    await drawn_anew(tab, view)
+    await expect(tab.page.locator(".broken h2")).to_have_text(titles)
+    assert await headings.count() >= cards
+
+
+async def test_commands_in_any_sentence_of_the_verdict_are_code(tab, reports):
+    said = "It differs: run `dynamo status`."
+    texts = ("sentence", "clients", "next_failure", "can_wait", "to_do", "unknown")
+    also = [Finding(Tone.WARN, "A warning", said, said, said)]
+    verdict = replace(reports["health"].verdict, also=also, **dict.fromkeys(texts, said))
+    reports["health"] = replace(reports["health"], verdict=verdict)
+    await serve(tab, reports)
+    await tab.open("overview")
+    await expect(tab.page.locator(".state code")).to_have_text(["dynamo status"] * 8)
+    assert "`" not in await tab.page.text_content("body")
+
+
+async def test_evicted_keys_are_counted_for_the_cluster_and_for_each_node(tab, reports):
+    await serve(tab, reports)
+    await tab.open("overview")
+    await tab.shows("1,234 keys were evicted")
+    await tab.click("n1")
+    await tab.shows("Evicted keys1,234", ".details")
+
+
+async def test_at_390_px_no_list_of_facts_breaks_a_word(tab, reports):
+    await serve(tab, reports)
+    await tab.page.set_viewport_size({"width": 390, "height": 900})
+    await tab.open("overview")
+    await tab.shows("Region asia")
+    widths = await tab.page.locator(".facts dt").evaluate_all("all => all.map(e => e.clientWidth)")
+    assert min(widths) > 120
+    assert await tab.page.evaluate("document.documentElement.scrollWidth") <= 390
