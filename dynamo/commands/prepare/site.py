@@ -65,7 +65,8 @@ class Wish(NamedTuple):
 def parse_host(text: str) -> str:
     """A host in its one spelling, which is safe in every file. Raises `ConfigError`."""
     with suppress(ValueError):
-        address = ipaddress.ip_address(text)
+        in_brackets = re.fullmatch(r"\[(.*:.*)\]", text)  # IPv6, as URLs and scp have it
+        address = ipaddress.ip_address(in_brackets[1] if in_brackets else text)
         if not (address.is_unspecified or address.is_multicast or "%" in text):
             return str(address)
     if not _HOST_NAME.fullmatch(name := text.lower().removesuffix(".")):

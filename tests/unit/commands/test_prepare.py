@@ -295,3 +295,10 @@ def test_ctrl_c_while_files_are_written_leaves_nothing_half_made(shop, monkeypat
     assert [*shop.glob(".*")] == []
     assert load(shop / "n4/node.toml").node.node_id == "n4"
     assert "Nothing has changed" in prepare(shop, "10.0.0.4")
+
+
+def test_an_ipv6_address_may_be_in_brackets():
+    assert parse_machine("[FD00:0::1]=rack1") == Machine("fd00::1", "rack1")
+    for wrong in ("[fd00::1]:8098", "[fd00::1", "[db1]"):
+        with pytest.raises(ConfigError):
+            parse_machine(wrong)
