@@ -188,7 +188,7 @@ def import_(
         destination = Destination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
             Progress.say("warning: Redis clients cannot read this bucket, only databases 0 to 15")
-        storable = destination.storable
+        storable, read = destination.storable, partial(read, is_redis=destination.is_redis)
         total = None
         if file.seekable():
             start, size_bytes = file.tell(), file.seek(0, io.SEEK_END)

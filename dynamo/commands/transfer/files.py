@@ -26,8 +26,11 @@ def read_entries(
     encoding: str | None,
     layout: Layout | None,
     columns: list[str] | None = None,
+    is_redis: bool = False,
 ) -> Iterator[Entry]:
     """The entries of a file in this format; if None, in the one that its first line suggests.
+
+    `is_redis` says that they are for Redis clients, who have no null.
 
     Raises:
         BadLine: a line cannot be imported.
@@ -37,7 +40,7 @@ def read_entries(
         return iter(())
     again = itertools.chain([first], lines)
     if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
-        return entries_of(read_json_lines(again, layout))
+        return entries_of(read_json_lines(again, layout, note if is_redis else None))
     return entries_of(read_table(again, layout, columns, note))
 
 

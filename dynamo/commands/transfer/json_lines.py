@@ -6,7 +6,7 @@ decoded only in the fields that are asked for, and a value stays text.
 
 import functools
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -30,13 +30,23 @@ _TYPE_TAGS: Final = frozenset({"$oid", "$uuid", "$numberInt", "$numberLong", "S"
 """mongoexport and DynamoDB write a key as an object with one of these fields."""
 
 
+class _Null(str):
+    """The text of JSON's null, as opposed to the string "null"."""
+
+    __slots__ = ()
+
+
 def line_of(record: Record) -> bytes:
     """A record with its line end."""
     return to_json(record) + b"\n"
 
 
-def read_json_lines(lines: Iterable[Line], layout: Layout | None) -> Iterator[tuple[int, Record]]:
+def read_json_lines(
+    lines: Iterable[Line], layout: Layout | None, note_null: Callable[[str], None] | None
+) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines. Empty lines are skipped.
+
+    `note_null` is told of the first null that would become a string of Redis clients.
 
     Raises:
         BadLine: one is no such record.
@@ -48,6 +58,12 @@ def read_json_lines(lines: Iterable[Line], layout: Layout | None) -> Iterator[tu
             record = _record(text) if layout is None else _laid_out(text, layout)
         except (ValueError, msgspec.DecodeError, RecursionError) as error:
             raise BadLine(number, error) from None
+        if note_null and isinstance(record.value, _Null) and not record.object:
+            note_null(
+                f"warning: line {number} has the value null, which Redis clients will read as the"
+                ' text "null", and so may further lines. Remove such lines to leave their keys out'
+            )
+            note_null = None
         yield number, record
 
 
@@ -189,5 +205,6 @@ def _set_value(record: Record, field: Raw) -> None:
     if written.startswith(b'"'):
         record.value = from_json(written, _TEXT)
     else:
-        record.value = msgspec.json.format(written, indent=-1).decode()
+        text = msgspec.json.format(written, indent=-1).decode()
+        record.value = _Null(text) if text == "null" else text
         record.content_type = record.content_type or JSON_TYPE

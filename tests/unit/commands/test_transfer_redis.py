@@ -61,6 +61,15 @@ async def test_a_table_gives_strings_unless_objects_are_asked_for(at, tmp_path):
     assert await at.ask("TYPE", "b") == "object"
 
 
+async def test_null_becomes_a_string_only_with_a_warning(at, tmp_path):
+    lines = '{"key":"a","value":"null"}\n{"key":"b","value":null}\n{"key":"c","value":null}\n'
+    for words in ((), ("--key", "key", "--value", "value")):
+        [warning] = (await imported(at, tmp_path, lines, *words)).stderr.splitlines()
+        assert "line 2" in warning
+    assert await at.ask("MGET", "a", "b") == [b"null", b"null"]
+    assert (await imported(at, tmp_path, lines, "--objects")).stderr == ""
+
+
 async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp_path, monkeypatch):
     def line(key, value, kind="text/plain"):
         return f'{{"key":"{key}","value":{value},"content_type":"{kind}"}}\n'
