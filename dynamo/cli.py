@@ -10,6 +10,7 @@ import gc
 import os
 import pkgutil
 import sys
+import warnings
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -92,6 +93,7 @@ class Commands(click.Group):
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
         guard_terminal()
+        warnings.formatwarning = _warning_line
         try:
             return super().main(*args, **extra)
         except OSError as error:
@@ -102,6 +104,11 @@ class Commands(click.Group):
             _discard_output()
             click.echo(f"Error: cannot write the output: {error.strerror}", err=True)
             raise SystemExit(1) from error
+
+
+def _warning_line(message: Warning | str, *where: object, **more: object) -> str:
+    """A warning of the client library, without the line of Python that has caused it."""
+    return f"Warning: {message}\n"
 
 
 def _discard_output() -> None:

@@ -106,14 +106,21 @@ def find_credentials(
 
 
 def _password_from_variable() -> str | None:
-    """A secret that was made from a file often ends with a line feed."""
     password = os.environ.get(PASSWORD_VARIABLE)
-    if password and password != (line := password.rstrip("\r\n")):
-        if line.startswith(GENERATED_PREFIX):
-            return line
-        # A chosen password may have been set with it.
-        said = f"{PASSWORD_VARIABLE} ends with a line feed, which is sent as part of the password"
-        warnings.warn(said, stacklevel=2)
+    return password and meant_password(password, PASSWORD_VARIABLE)
+
+
+def meant_password(password: str, source: str) -> str:
+    """A password that may have got blanks or a line feed from an editor or a secret's file.
+
+    A generated one has none, so they are dropped. A chosen one may have been set with them, so they
+    stay, with a warning that names `source`.
+    """
+    if (bare := password.strip()).startswith(GENERATED_PREFIX):
+        return bare
+    if bare != password:
+        said = f"the password in {source} begins or ends with a blank or a line feed"
+        warnings.warn(f"{said}, which counts as part of it", stacklevel=2)
     return password
 
 
@@ -140,7 +147,7 @@ def read_login(path: File) -> tuple[str, str]:
     try:
         with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            line = re.split("[\r\n]", text_of(file.read(_LOGIN_BYTES_MAX)))[0]
+            text = text_of(file.read(_LOGIN_BYTES_MAX))
     except NotText as error:
         raise ConfigError(f"cannot read the login file {path}: {error}") from None
     except OSError as error:
@@ -152,10 +159,13 @@ def read_login(path: File) -> tuple[str, str]:
             f"others have access to the login file: run `chmod 600 {path}`, or mount a Kubernetes"
             " secret with defaultMode 0440"
         )
+    line, *further = re.split("[\r\n]", text.lstrip())
     user, _, password = line.partition(":")
     if not (user and password):
         raise ConfigError(f"the login file {path} must have one line, user:password")
-    return user, password
+    if any(map(str.strip, further)):
+        warnings.warn(f"only the first line of the login file {path} is used", stacklevel=2)
+    return user.rstrip(), meant_password(password, f"the login file {path}")
 
 
 def write_login(path: File, user: str, password: str, *, may_replace: bool = False) -> None:

@@ -17,7 +17,7 @@ from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
-from dynamo.credentials import write_login
+from dynamo.credentials import meant_password, write_login
 from dynamo.process.text_files import NotText, text_of
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes, credentials
@@ -218,6 +218,7 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
             chosen = text_of(sys.stdin.buffer.readline(4 * (CHOSEN_CHARS_MAX + 3))).rstrip("\r\n")
         except NotText as error:
             raise click.UsageError(f"cannot read the password: {error}") from None
+        chosen = meant_password(chosen, "standard input")
     if not CHOSEN_CHARS_MIN <= len(chosen) <= CHOSEN_CHARS_MAX:
         raise click.UsageError(
             f"a password has {CHOSEN_CHARS_MIN} to {CHOSEN_CHARS_MAX} characters"

@@ -78,6 +78,22 @@ def test_a_line_feed_after_the_password_in_the_variable_is_dropped_or_named(monk
         assert find_credentials("app") == find_credentials("app", "chosen\n")
 
 
+@pytest.mark.parametrize("text", ["app:dyn_a \t\n", " app : dyn_a\u00a0\r\n\r\n", "\napp:dyn_a"])
+def test_blanks_that_cannot_belong_to_a_login_are_dropped(tmp_path, text):
+    (tmp_path / "good").write_text(text)
+    assert read_login("good") == ("app", "dyn_a")
+
+
+@pytest.mark.parametrize(
+    ("text", "password", "named"),
+    [("app:chosen \n", "chosen ", "blank"), ("app:chosen\nbob:other\n", "chosen", "first line")],
+)
+def test_what_may_be_a_mistake_in_a_login_file_is_named(tmp_path, text, password, named):
+    (tmp_path / "good").write_text(text)
+    with pytest.warns(UserWarning, match=named):
+        assert read_login("good") == ("app", password)
+
+
 @pytest.mark.parametrize("kind", [Client, SyncClient])
 @pytest.mark.parametrize(
     ("url", "arguments", "remedy"),
