@@ -35,6 +35,11 @@ log = logging.getLogger(__name__)
 LOG_PAUSE_S: Final = 60.0
 """A refusal is logged once in this time for each user and kind."""
 
+_NO_USERS: Final = (
+    "this node knows no user yet: run logins/install of `dynamo prepare`, or on a node's machine"
+    " `dynamo user add NAME --admin --config node.toml`"
+)
+
 
 class Origin(NamedTuple):
     """Where a connection comes from.
@@ -224,6 +229,8 @@ class Logins:
             await self._passwords.learn(name, credentials.password, stored, origin.host)
             # Looked up again, as the user may have been changed meanwhile.
             if (user := self._recognised(credentials)) is None:
+                if not self._users and credentials.user != LOCAL_ADMIN:
+                    raise NotLoggedIn(_NO_USERS)
                 raise NotLoggedIn("the user or the password is wrong")
             self._authorize(user, needs, scope, keys)
         except AccessRefused as error:

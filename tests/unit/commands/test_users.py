@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from dynamo import credentials
 from dynamo.cli import main
+from dynamo.core.users.passwords import generated
 from dynamo.credentials import read_login, write_login
 from dynamo.errors import NotReady
 from dynamo.node.membership.users import UserPublisher
@@ -152,3 +153,16 @@ def test_all_commands_with_nodes_have_the_same_options_and_none_takes_a_password
             assert flags >= {"--user", "--login-file", "--ca-file", "--config"}, command
             asking += 1
     assert asking > 30
+
+
+async def test_a_login_before_the_first_user_is_told_that_there_is_none(run):
+    write_login("early", "admin", "prepared ahead")
+    assert "no user yet" in (await run("status --login-file early", 1)).stderr
+    await run("user add other --config node.toml")
+    assert "password is wrong" in (await run("status --login-file early", 1)).stderr
+
+
+async def test_a_password_on_standard_input_is_read_as_in_a_login_file(run):
+    password = generated(bytes(32))
+    await run("user add app --admin --choose --config node.toml", typed=f"\ufeff{password} \r\n")
+    await run("user list", USER="app", PASSWORD=password)
