@@ -7,16 +7,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.core.codec import decode_context, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import RegionId
 from dynamo.core.session_tokens import Mark
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
-from dynamo.node.calls import call
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
 from dynamo.node.regions.channels import Channels
 from dynamo.node.regions.comparing import LISTED_MAX, owner_of, tree_of
+from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
@@ -30,6 +31,9 @@ from dynamo.rpc.messages.sync import DigestsHeld
 
 FRESH_S: Final = 1.0
 """How long it counts what the nodes have said of their outboxes."""
+
+_DIFFERENT: Final = 1
+"""Stands for digests that differ. The asker's is this one as rarely as any other."""
 
 
 class RegionAnswers(Part):
@@ -66,14 +70,16 @@ class RegionAnswers(Part):
             messages.RegionShares: lambda _, asked: asked.respond(
                 self._shares(RegionId(asked.node))
             ),
-            messages.RegionOwners: answered_by(self._owners),
+            messages.RegionOwners: lambda request, asked: asked.respond(
+                self._owners(request, asked)
+            ),
             messages.RegionRound: later(self._round),
             messages.RegionInner: answered_by(
                 lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
             ),
             messages.RegionPut: crossing(lambda page, asked: receive(self._around, page, asked)),
-            messages.RegionTrees: crossing(later(self._passed_on)),
-            messages.RegionDigests: crossing(later(self._passed_on)),
+            messages.RegionTrees: crossing(later(self._trees_of_nodes)),
+            messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),
             messages.RegionFlush: crossing(self._flush),
             messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
@@ -141,11 +147,17 @@ class RegionAnswers(Part):
         shares = (one for one in self._around.book.shares.values() if region in one.among)
         return messages.SharesHeld([*map(msgspec.msgpack.encode, shares)], [*self._around.gone])
 
-    def _owners(self, _request: messages.RegionOwners) -> messages.Owners:
+    def _owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
         view = self._view
-        owners = [owner_of(view, partition) for partition in range(view.ring.partitions)]
-        places = {node: place for place, node in enumerate(sorted({*filter(None, owners)}))}
-        return messages.Owners([*places], [places[node] if node else -1 for node in owners])
+        if not request.origin:
+            owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
+        elif share := self._around.book.shared_with(request.origin, RegionId(asked.node)):
+            owners = [*map("+".join, quorums_by_partition(view, share))]
+        else:
+            raise self._not_shared()
+        places = {name: place for place, name in enumerate(sorted({*filter(None, owners)}))}
+        found = messages.Owners([*places], [places.get(name, -1) for name in owners])
+        return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _round(self, request: messages.RegionRound, asked: Asked) -> messages.Clocks:
         if self._around.book.shared_with(request.origin, RegionId(asked.node)) is None:
@@ -165,13 +177,17 @@ class RegionAnswers(Part):
             encode_siblings(await self._searching.here(request.key, mark, asked.deadline_s))
         )
 
-    async def _passed_on(
-        self, request: messages.RegionTrees | messages.RegionDigests, asked: Asked
-    ) -> DigestsHeld:
-        if request.node not in self._view.reachable:
-            raise NotReady(f"that node of {self._around.book.name} cannot be reached")
-        around = self._around
-        return await call(around.send, NodeId(request.node), request, around.call_timeout_s)
+    async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:
+        nodes = map(NodeId, request.node.split("+"))
+        held = await self._around.ask_each({node: replace(request, node=node) for node in nodes})
+        columns = zip(*(one.digests for one in held.values()), strict=False)
+        return DigestsHeld([one[0] if len({*one}) == 1 else _DIFFERENT for one in columns])
+
+    async def _digests_of_nodes(self, request: messages.RegionDigests, _: Asked) -> DigestsHeld:
+        self._prefix(request.origin, request.keys, LISTED_MAX)
+        if node := NodeId(request.node):
+            return (await self._around.ask_each({node: request}))[node]
+        return DigestsHeld(await quorum_digests(self._around, request.origin, request.keys))
 
     def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
         if len(asked) > most:

@@ -11,7 +11,8 @@ import asyncio
 import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import Final
+from operator import itemgetter
+from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
 from dynamo.core.merkle import Descent, SharedTree, leaves_of
@@ -51,11 +52,20 @@ def tree_of(trees: Trees, partitions: Sequence[int], prefix: bytes, in_all: int)
     return SharedTree(trees.of_share(partitions, prefix), leaves_of(in_all))
 
 
+class Partner(NamedTuple):
+    """What some partitions are compared with: a node or a quorum, as in `Owners`."""
+
+    name: str
+    is_quorum: bool
+    epoch: int
+
+
 class Comparing:
     """The comparisons of one share with one region.
 
-    At an interval, this node compares the partitions that it owns. A *pass* also compares all
-    others that it holds, and is made when a flush wants one (`flushing.py`).
+    At an interval, this node compares the partitions that it owns with their owners there. A *pass*
+    then compares all that it holds with a write quorum there (`quorums.py`). It is made when a
+    flush wants one (`flushing.py`).
 
     Attributes:
         begun: the number of passes that were begun.
@@ -104,15 +114,15 @@ class Comparing:
         around, view, began_s = self._around, self._around.view, self._around.clock_s()
         self.begun += is_pass
         held = sorted(view.ring.served(view.me, N_MAX))
-        owned = {partition for partition in held if owner_of(view, partition) == view.me}
+        owned = [partition for partition in held if owner_of(view, partition) == view.me]
         # The own ones first: the other replicas do the same, and then little is left to send.
-        stages = [sorted(owned), [one for one in held if is_pass and one not in owned]]
+        stages = [(owned, RegionOwners()), (held if is_pass else [], RegionOwners(self._origin))]
         is_whole = around.stores.refill.is_over
         try:
             await committed(around.stores.trees.barrier)  # the index has only what is durable
-            for partitions in filter(None, stages):
-                for node, those in (await self._by_owner(partitions)).items():
-                    is_whole &= await self._compare_with(node, those)
+            for partitions, request in filter(itemgetter(0), stages):
+                for partner, those in (await self._by_partner(partitions, request)).items():
+                    is_whole &= await self._compare_with(partner, those)
         except DynamoError as error:
             self.problem = str(error)
             return False
@@ -121,21 +131,25 @@ class Comparing:
             self.done = self.begun if is_pass else self.done
         return is_whole
 
-    async def _by_owner(self, partitions: Iterable[int]) -> dict[str, list[int]]:
-        """Partitions by their owners in the other region; "" for those without one."""
-        owners = await self._around.link.call(self._region, RegionOwners())
+    async def _by_partner(
+        self, partitions: Iterable[int], request: RegionOwners
+    ) -> dict[Partner, list[int]]:
+        """Partitions by their partners in the other region. Those without one have the name ""."""
+        owners = await self._around.link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
         if len(owners.places) != self._around.view.ring.partitions:
             raise ProtocolError("not an owner for each partition")
-        found = defaultdict[str, list[int]](list)
+        found = defaultdict[Partner, list[int]](list)
         for partition in partitions:
-            found[names.get(owners.places[partition], "")].append(partition)
+            name = names.get(owners.places[partition], "")
+            found[Partner(name, owners.are_quorums, owners.epoch)].append(partition)
         return found
 
-    async def _compare_with(self, node: str, partitions: list[int]) -> bool:
-        is_whole = True
+    async def _compare_with(self, partner: Partner, partitions: list[int]) -> bool:
+        is_whole, node = True, "" if partner.is_quorum else partner.name
         try:
-            async for listed in self._listed(partitions, await self._differing(node, partitions)):
+            differing = await self._differing(partner, partitions)
+            async for listed in self._listed(partitions, differing):
                 keys = list(listed)
                 theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
@@ -150,8 +164,11 @@ class Comparing:
         around = self._around
         return tree_of(around.stores.trees, partitions, self._prefix, around.view.ring.partitions)
 
-    async def _differing(self, node: str, partitions: list[int]) -> list[int]:
+    async def _differing(self, partner: Partner, partitions: list[int]) -> list[int]:
         """The tree nodes below which a key differs; none is left out."""
+        if not partner.name:
+            name = self._around.book.name_of(self._region)
+            raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,
             bits_of(partitions, self._around.view.ring.partitions),
@@ -162,7 +179,8 @@ class Comparing:
             theirs: list[int] = []
             for start in range(0, len(asked), NODES_MAX):
                 some = asked[start : start + NODES_MAX]
-                theirs += await self._digests(RegionTrees(self._origin, node, bits, some), some)
+                request = RegionTrees(self._origin, partner.name, bits, some, partner.epoch)
+                theirs += await self._digests(request, some)
                 ours += map(self._tree(partitions).digest, some)
             descent.answer(ours, theirs)
         return descent.differing

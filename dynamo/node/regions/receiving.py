@@ -9,9 +9,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, DynamoError, NotReady
+from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.part import Asked
+from dynamo.node.regions.quorums import Quorum, quorum_of, too_few
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import RegionPut
@@ -19,27 +20,27 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, Repli
 
 
 def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
-    """Answer once a majority of each key's primaries has stored it, or all that can be reached.
+    """Answer once each key is stored by its quorum (`quorums.py`).
+
+    The primaries that can be reached get the keys even if they are too few.
 
     Raises:
         BadRequest: the page is malformed.
         CodecError: a key does not decode.
+        NotReady: no primary can be reached.
     """
     view = around.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
         raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
+    quorums = [quorum_of(view, key) for key in page.keys]
     positions = defaultdict[NodeId, list[int]](list)
-    needed = []
-    for position, key in enumerate(page.keys):
-        primaries = view.primaries(key)
-        reachable = [node for node in primaries if node in view.reachable]
-        needed.append(max(min(len(primaries) // 2 + 1, len(reachable)), 1))
-        for node in reachable:
+    for position, quorum in enumerate(quorums):
+        for node in filter(view.reachable.__contains__, quorum.primaries):
             positions[node].append(position)
     if not positions:
-        raise NotReady(f"no primary in {around.book.name} can be reached")
+        raise too_few(around.book.name)
     around.counts.received[page.origin] += len(page.keys)
-    storing = _Storing(around.book.name, dict(positions), needed, asked)
+    storing = _Storing(around.book.name, dict(positions), quorums, asked)
     timeout_s, epoch = asked.deadline_s - around.clock_s(), view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
@@ -52,24 +53,25 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
 
 
 class _Storing:
-    """Counts the confirmations that each key of a page still needs."""
+    """Collects the confirmations of a page, until each key has its quorum."""
 
     def __init__(
-        self, region: str, positions: dict[NodeId, list[int]], needed: list[int], asked: Asked
+        self, region: str, positions: dict[NodeId, list[int]], quorums: list[Quorum], asked: Asked
     ) -> None:
         self._region = region
         self._positions = positions
-        self._needed = needed
+        self._open = {at: (quorum, set[NodeId]()) for at, quorum in enumerate(quorums)}
         self._asked: Asked | None = asked
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         those = self._positions.pop(node)
         failed: Sequence[int] = reply.positions if isinstance(reply, PutsFailed) else ()
-        if not isinstance(reply, DynamoError):
-            for place, position in enumerate(those):
-                self._needed[position] -= place not in failed
-        is_met = max(self._needed) <= 0
-        if self._asked is not None and (is_met or not self._positions):
+        for place, position in () if isinstance(reply, DynamoError) else enumerate(those):
+            if place not in failed and position in self._open:
+                quorum, holders = self._open[position]
+                holders.add(node)
+                if quorum.is_met_by(holders):
+                    del self._open[position]
+        if self._asked is not None and not (self._open and self._positions):
             asked, self._asked = self._asked, None
-            why = f"too few primaries in {self._region} store a key: see `dynamo status` there"
-            asked.respond(DONE if is_met else NotReady(why))
+            asked.respond(too_few(self._region) if self._open else DONE)

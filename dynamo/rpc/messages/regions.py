@@ -2,9 +2,21 @@
 
 Only the requests that begin with `Region` are answered on the link. They go to any node of the
 other region, its *contact*, which alone needs to know the placement there. `origin` names a share.
+
+Release 0.3.0 skips the fields that have a default here, and does not send them.
 """
 
-from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    ANY_EPOCH,
+    Awaits,
+    Done,
+    Fence,
+    Items,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 from dynamo.rpc.messages.replicas import Held
 from dynamo.rpc.messages.sync import DigestsHeld
 from dynamo.rpc.messages.tombstones import TombstonesKept
@@ -54,7 +66,7 @@ class RegionShares(Request[SharesHeld]):
 
 @request(162, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
 class RegionPut(Request[Done]):
-    """Merges states into their primaries. Answered once each is durable."""
+    """Merges states into their primaries. Answered once a write quorum has each."""
 
     origin: bytes
     keys: Items[bytes]
@@ -73,39 +85,54 @@ class RegionSearch(Request[Held]):
 
 @reply(182)
 class Owners(Reply):
-    """The first reachable primary of each partition.
+    """The first reachable primary of each partition, or a write quorum of its primaries.
 
     Attributes:
-        nodes: their names.
-        places: for each partition, its node's place in `nodes`; -1 if none can be reached.
+        nodes: their names; those of a quorum are joined by "+".
+        places: for each partition, its place in `nodes`; -1 if too few can be reached.
+        are_quorums: they are quorums.
+        epoch: of the placement in which they are.
     """
 
     nodes: Items[str]
     places: Items[int]
+    are_quorums: bool = False
+    epoch: int = ANY_EPOCH
 
 
 @request(164, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionOwners(Request[Owners]):
-    """Asks which node to compare each partition with."""
+    """Asks which node to compare each partition with; with an `origin`, which quorum."""
+
+    origin: bytes = b""
 
 
-@request(165, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(165, fence=Fence.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionTrees(Request[DigestsHeld]):
-    """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`."""
+    """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`.
+
+    `node` and `epoch` are from `Owners`. Where the nodes of a quorum differ, the digest is that of
+    none of them.
+    """
 
     origin: bytes
     node: str
     partitions: bytes
     nodes: Items[int]
+    epoch: int = ANY_EPOCH
 
 
-@request(166, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(166, fence=Fence.KEYS, is_write=False, awaits=Awaits.NOTHING, level=3)
 class RegionDigests(Request[DigestsHeld]):
-    """Reads the digests of a node's copies of some keys. The contact passes it on."""
+    """Reads the digests of a node's copies of some keys. The contact passes it on.
+
+    If `node` is "", each is the digest that a write quorum holds, or 0.
+    """
 
     origin: bytes
     node: str
     keys: Items[bytes]
+    epoch: int = ANY_EPOCH
 
 
 @reply(183)

@@ -1,0 +1,104 @@
+"""Says which nodes of this region must hold a key before another region may count it as delivered.
+
+That is a write quorum of the key's primaries: a majority, or the bucket's W if that is more. So the
+default read here finds the key. While a partition moves, its old and its new replicas each need one
+(`core/needs.py`). The link keeps no hints, so stand-ins never count.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence, Set
+from typing import NamedTuple
+
+from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.ids import Bucket, NodeId, decode_key
+from dynamo.core.needs import share_of
+from dynamo.core.regions.book import Share
+from dynamo.core.regions.changes import prefix_of
+from dynamo.errors import DynamoError, NotReady
+from dynamo.node.calls import call_all
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import RegionDigests
+
+
+class Quorum(NamedTuple):
+    """The write quorum of a key.
+
+    Attributes:
+        primaries: in order.
+        needs: each of its replica sets, with the number of nodes that are needed of it.
+    """
+
+    primaries: tuple[NodeId, ...]
+    needs: tuple[tuple[Set[NodeId], int], ...]
+
+    def is_met_by(self, nodes: Set[NodeId]) -> bool:
+        """Whether it is enough that these nodes hold the key."""
+        return all(len(among & nodes) >= count for among, count in self.needs)
+
+    def first_of(self, nodes: Set[NodeId]) -> Iterator[NodeId]:
+        """The first primaries among these nodes, as many as it needs."""
+        for among, count in self.needs:
+            yield from [one for one in self.primaries if one in among and one in nodes][:count]
+
+
+def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
+    sets = preference.sets or [frozenset(preference.primaries)]
+    needs = [(nodes, max(len(nodes) // 2 + 1, share_of(w, len(nodes), n))) for nodes in sets]
+    return Quorum(preference.primaries, tuple(needs))
+
+
+def too_few(region: str) -> NotReady:
+    """The error for a key without its quorum."""
+    return NotReady(f"too few primaries in {region} store a key: see `dynamo status` there")
+
+
+def quorum_of(view: ClusterView, key: bytes) -> Quorum:
+    """The quorum of an encoded key.
+
+    Raises:
+        CodecError: it does not decode.
+        NotReady: its bucket type is unknown here.
+    """
+    properties = view.properties.of(decode_key(key)[:2])
+    if properties is None:
+        raise NotReady(f"{view.me} of {view.regions.book.name} does not know that bucket type")
+    n = properties.n_val
+    return _quorum(view.preference_list(key, n), properties.write_quorum().w, n)
+
+
+def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
+    """For each partition, reachable nodes that are a quorum of every key of a share, or []."""
+    whole = Bucket(*map(str.encode, share.names))
+    kinds = {
+        (one.write_quorum().w, one.n_val, view.overrides.of(prefix_of(bucket), one.n_val))
+        for bucket, one in {**view.properties.in_use(), whole: view.properties.of(whole)}.items()
+        if one and prefix_of(bucket).startswith(share.prefix)
+    }
+    found = []
+    for partition in range(view.ring.partitions):
+        quorums = [_quorum(view.ring.preference_list(partition, n, c), w, n) for w, n, c in kinds]
+        nodes = {node for one in quorums for node in one.first_of(view.reachable)}
+        found.append(sorted(nodes) if all(one.is_met_by(nodes) for one in quorums) else [])
+    return found
+
+
+async def quorum_digests(around: Surroundings, origin: bytes, keys: Sequence[bytes]) -> list[int]:
+    """For each key, the digest of the state that its quorum holds; 0 if there is none."""
+    view = around.view
+    quorums = {key: quorum_of(view, key) for key in keys}
+    asked: dict[NodeId, RegionDigests] = {}
+    for key, quorum in quorums.items():
+        for node in filter(view.reachable.__contains__, quorum.primaries):
+            if node not in asked:
+                asked[node] = RegionDigests(origin, node, [], view.ring.epoch)
+            asked[node].keys.append(key)
+    holders = {key: defaultdict[int, set[NodeId]](set) for key in keys}
+    for node, reply in (await call_all(around.send, asked, around.call_timeout_s)).items():
+        if not isinstance(reply, DynamoError):
+            for key, digest in zip(asked[node].keys, reply.digests, strict=False):
+                holders[key][digest].add(node)
+    return [
+        next((digest for digest, who in holders[key].items() if quorums[key].is_met_by(who)), 0)
+        for key in keys
+    ]

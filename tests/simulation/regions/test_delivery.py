@@ -1,0 +1,155 @@
+"""When a region has a write: for `region wait`, the lag, and the end of a fill."""
+
+import asyncio
+
+import pytest
+
+from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.regions.book import Stage
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.regions import comparing
+from dynamo.node.sync.new_replicas import Copying
+from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
+from tests.simulation.support.links import Cut
+from tests.simulation.support.world import until
+
+pytestmark = pytest.mark.simulation
+
+KEY = cart("k")
+CALM = options_of(10.0)
+NO_ROOM = ["a write could not be stored"]
+
+
+async def in_step(globe):
+    await globe.link("eu", "us")
+    await globe.share("eu", "us")
+    await globe.wait("eu", "us")
+
+
+async def lag_ms(globe):
+    return (await globe.status("eu")).regions[0].lag_ms
+
+
+async def crash(globe, *machines):
+    world = globe.world_of(machines[0])
+    for name in machines:
+        world.crash(name)
+    await until(
+        lambda: all(node.view.reachable.isdisjoint(machines) for node in world.running()),
+        within_s=20,
+    )
+
+
+def test_one_disk_of_three_does_not_end_the_wait_or_the_lag():
+    async def story(globe):
+        await in_step(globe)
+        await crash(globe, "us2", "us3")
+        await globe.put("eu1", KEY, "new")
+        with pytest.raises(DeadlineExceeded, match="too few primaries in us"):
+            await globe.wait("eu", "us", timeout_s=12)
+        assert globe.holders(KEY, ["us"]) == ["us1"]
+        assert await lag_ms(globe) >= 12_000
+        await globe.worlds["us"].start("us2")
+        await globe.wait("eu", "us")
+        assert globe.holders(KEY, ["us"]) == ["us1", "us2"]
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.parametrize(("properties", "full"), [({}, 2), ({"w": "all"}, 1)])
+def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properties, full):
+    async def story(globe):
+        await in_step(globe)
+        us, bucket = globe.worlds["us"], Bucket(CARTS.encode(), b"b")
+        if properties:
+            await us.ask("us1", lambda api: api.buckets.change(bucket, properties))
+        for name in us.node("us1").view.primaries(encode_key(KEY))[-full:]:
+            us.machines[name].disk.full = True
+        await globe.put("eu1", KEY, "new")
+        with pytest.raises(DeadlineExceeded, match="too few primaries in us"):
+            await globe.wait("eu", "us", timeout_s=4)
+        assert await lag_ms(globe) >= 4000
+
+    on_globe(story, CALM, excused=NO_ROOM)
+
+
+def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(monkeypatch):
+    async def never(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Copying, "step", never)
+
+    async def story(globe):
+        await in_step(globe)
+        us = globe.worlds["us"]
+        us.add_machine()
+        globe.spread()
+        await us.start("us4")
+        view = us.node("us1").view
+        await until(lambda: view.placement.joint, within_s=60)
+        lists = {
+            key: view.preference_list(encode_key(key), 3) for key in map(cart, "abcdefghijklmnop")
+        }
+        key, (old, new) = next((key, one.sets) for key, one in lists.items() if one.sets)
+        for name in (min(old & new), "us4"):
+            us.machines[name].disk.full = True
+        await globe.put("eu1", key, "new")
+        with pytest.raises(DeadlineExceeded, match="too few primaries in us"):
+            await globe.wait("eu", "us", timeout_s=4)
+        us.machines["us4"].disk.full = False
+        await globe.wait("eu", "us")
+
+    on_globe(story, CALM, excused=NO_ROOM)
+
+
+def test_a_fill_does_not_end_on_one_disk():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.put("eu1", KEY, "before")
+        us = globe.worlds["us"]
+        view = us.node("us1").view
+        await globe.share("eu", "us", at=["eu", "us"])
+        for name in view.primaries(encode_key(KEY))[1:]:
+            us.node(name).replica.take_writes(False)
+        await until(lambda: globe.holders(KEY, ["us"]), within_s=30)
+        await asyncio.sleep(6)
+        assert [one.stage for one in view.regions.book.shares.values()] == [Stage.FILLING]
+        for node in us.running():
+            node.replica.take_writes(True)
+        await globe.serving("us")
+        assert len(globe.holders(KEY, ["us"])) >= 2
+
+    on_globe(story, CALM)
+
+
+def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
+    async def story(globe):
+        await in_step(globe)
+        eu = globe.worlds["eu"]
+        primaries = eu.node("eu1").view.primaries(encode_key(KEY))
+        [stand_in] = {*eu.names} - {*primaries}
+        eu.machines[primaries[2]].disk.full = True
+        await globe.put(primaries[0], KEY, "hinted")
+        await until(lambda: eu.node(stand_in).stores.hints.hints_held, within_s=5)
+        with pytest.raises(DeadlineExceeded, match=f"{stand_in} of eu has hints"):
+            await globe.wait("eu", "us", timeout_s=4)
+
+    on_globe(story, options_of(10.0, nodes=4), excused=NO_ROOM)
+
+
+def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
+    monkeypatch.setattr(comparing, "INTERVAL_S", 3600.0)
+    keys = [*map(cart, "abcdef")]
+
+    async def story(globe):
+        await in_step(globe)
+        globe.cut("eu", "us", Cut.REFUSE)
+        await asyncio.sleep(2)
+        for key in keys:
+            await globe.put("eu1", key, "new")
+        globe.heal("eu", "us")
+        eu1, us = globe.worlds["eu"].node("eu1"), globe.cards["us"].identity
+        await until(lambda: eu1.regions.channels.lag_s(us) == 0, within_s=30)
+        assert all(globe.holders(key, ["us"]) for key in keys)
+
+    on_globe(story, options_of(10.0, link_queue_keys_max=2))
