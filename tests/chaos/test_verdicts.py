@@ -119,7 +119,6 @@ def test_a_broken_store_fails_the_experiment_that_is_made_for_it(
     assert broken.get(rule) == "fail", broken
 
 
-@pytest.mark.thorough
 def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     toxiproxy_bin: Path, tmp_path: Path
 ) -> None:

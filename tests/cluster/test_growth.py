@@ -92,7 +92,6 @@ class Operator:
         )
 
 
-@pytest.mark.thorough
 async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (

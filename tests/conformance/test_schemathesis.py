@@ -110,7 +110,6 @@ async def test_a_healthy_cluster_answers_as_described(
     await require_unharmed(first, *others)
 
 
-@pytest.mark.thorough
 async def test_a_cluster_with_a_dead_node_answers_as_described(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:

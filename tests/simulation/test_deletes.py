@@ -309,7 +309,7 @@ def change_weather(world: World, weather: Weather) -> None:
         world.network.link(one, other)._weather = weather
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_nothing_that_was_deleted_on_a_slow_network_comes_back(seed: int) -> None:
     async def scenario(world: World) -> None:

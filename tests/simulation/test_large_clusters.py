@@ -46,7 +46,7 @@ async def requests_per_s(world):
     return sorted(sent)[len(sent) // 2] / 2
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_many_nodes_are_born_and_lose_and_gain_members():
     async def few(world):
         await born(world)

@@ -6,7 +6,7 @@ from tests.planted import region_bugs as bugs
 from tests.simulation.regions import stories
 from tests.simulation.regions.globe import on_globe, options_of
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 FOUND_BY = {
     bugs.local_proof: stories.deleted_during_a_cut,
@@ -30,8 +30,6 @@ FOUND_BY = {
     bugs.keeps_no_marks: stories.a_region_returns_on_old_disks,
 }
 
-ALWAYS = (stories.deleted_during_a_cut, stories.deleted_in_a_pause)
-
 
 def tell(story):
     # A message must be able to outlast a collection without waits.
@@ -39,22 +37,11 @@ def tell(story):
     on_globe(story, options_of(10.0 if is_slow else 1.0))
 
 
-@pytest.mark.parametrize(
-    "story",
-    [
-        pytest.param(
-            story,
-            marks=pytest.mark.slow if story in ALWAYS else pytest.mark.thorough,
-            id=story.__name__,
-        )
-        for story in dict.fromkeys(FOUND_BY.values())
-    ],
-)
+@pytest.mark.parametrize("story", dict.fromkeys(FOUND_BY.values()), ids=lambda one: one.__name__)
 def test_the_story_holds(story):
     tell(story)
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
 def test_the_wrong_rule_is_noticed(bug):
     with bug(), pytest.raises((AssertionError, TimeoutError, pytest.fail.Exception)) as caught:

@@ -29,9 +29,7 @@ async def both_cross(globe, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "has_us_the_version", [True, pytest.param(False, marks=pytest.mark.thorough)]
-)
+@pytest.mark.parametrize("has_us_the_version", [True, False])
 def test_versions_may_differ_but_nothing_crosses_while_levels_do(has_us_the_version):
     async def story(globe):
         await globe.link("eu", "us")

@@ -73,7 +73,7 @@ def test_a_new_region_is_filled_and_then_follows_within_one_trip():
     on_globe(story, CALM)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
     async def story(globe):
         await sharing(globe)
@@ -184,7 +184,7 @@ def test_a_wait_says_why_the_other_region_takes_nothing():
     on_globe(story, CALM, excused=["a write could not be stored"])
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_an_outage_costs_neither_increments_nor_an_extension():
     async def story(globe):
         await sharing(globe)
@@ -215,7 +215,7 @@ def test_an_outage_costs_neither_increments_nor_an_extension():
     on_globe(story, CALM)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_expired_siblings_do_not_pile_up_while_the_link_works():
     async def story(globe):
         await sharing(globe)
@@ -286,7 +286,7 @@ def test_nothing_of_resident_data_crosses_the_link():
     on_globe(story)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_resident_keys_are_collected_while_the_link_is_cut():
     async def story(globe):
         await sharing(globe)
@@ -335,14 +335,14 @@ def test_mistakes_are_refused_and_change_nothing():
     on_globe(story, CALM)
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_the_promises_hold_in_the_swarm(seed):
     result = trial.run(seed)
     assert not result.violations, f"{result.trace}\n{result}"
 
 
-@pytest.mark.thorough
+@pytest.mark.slow
 def test_the_lag_is_unknown_after_a_node_is_removed_with_its_queue():
     async def story(globe):
         await sharing(globe)
