@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dynamo.client.sync_client import SyncClient
     from dynamo.client.values import Context, Found
     from dynamo.core.values import Value
-    from dynamo.errors import DynamoError, QuorumError
+    from dynamo.errors import DynamoError, OutOfSpace, QuorumError
 
 __all__ = [
     "JSON",
@@ -35,6 +35,7 @@ __all__ = [
     "Found",
     "Increment",
     "Members",
+    "OutOfSpace",
     "Put",
     "QuorumError",
     "RateLimited",
@@ -57,6 +58,7 @@ _DEFINED_IN = {
     "Increment": "dynamo.client.datatypes.operations",
     "JSON": "dynamo.client.codecs",
     "Members": "dynamo.client.datatypes.operations",
+    "OutOfSpace": "dynamo.errors",
     "Put": "dynamo.client.bulk.writes",
     "QuorumError": "dynamo.errors",
     "RateLimited": "dynamo.client.errors",

@@ -29,6 +29,7 @@
         |-- PlacementAhead       a replica does not know the placement yet (definite)
         |-- Overloaded           a limit was reached, nothing was tried (definite)
         |-- QuorumError          too few replicas answered: `needed`, `got`
+        |   `-- OutOfSpace       too few had free space; to repeat the write does not help
         |-- DeadlineExceeded     the time ran out
         `-- OutcomeUnknown       the coordinator was lost, or could not finish the write
 
@@ -262,6 +263,22 @@ class QuorumError(RequestError):
         self.got = got
         self.definite = definite
         self.acks = acks
+
+
+class OutOfSpace(QuorumError):
+    """A write missed its quorum because nodes have no free space, which `reason` names."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}; {self.reason}"
+
+
+def out_of_space(error: QuorumError, reason: str) -> OutOfSpace:
+    """The same error, with the lack of free space as its reason."""
+    full = OutOfSpace(
+        error.what, needed=error.needed, got=error.got, definite=error.definite, acks=error.acks
+    )
+    full.reason = reason
+    return full
 
 
 class DeadlineExceeded(RequestError):

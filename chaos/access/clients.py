@@ -30,7 +30,14 @@ from dynamo.client.sessions import Session
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.credentials import NO_LOGIN, CredentialOptions
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
+from dynamo.errors import (
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    OutOfSpace,
+    QuorumError,
+    RequestError,
+)
 
 NEVER_RETURNED: Final = "it had not returned when the load ended"
 
@@ -540,6 +547,8 @@ def _status(error: DynamoError) -> int | None:
     # A deadline that the node reports has the node's words, one that passed here has the client's.
     if isinstance(error, DeadlineExceeded):
         return 503 if str(error) == str(DeadlineExceeded()) else None
+    if isinstance(error, OutOfSpace):
+        return 507
     return 503 if isinstance(error, QuorumError) else None
 
 

@@ -4,6 +4,7 @@ A command goes to one given node and is never sent again, so the answer is that 
 """
 
 import asyncio
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,7 +23,7 @@ SENTINEL_S_MAX: Final = 0.3
 """How long a client waits for one Sentinel before it asks the next."""
 
 _WAIT_MS: Final = 500
-_UNKNOWN: Final = "ERR outcome unknown"
+_UNKNOWN: Final = re.compile("ERR outcome unknown|OOM .*may still take effect")
 _DEPOSED: Final = ("READONLY", "NOREPLICAS")
 
 Word = str | int
@@ -131,7 +132,7 @@ class RedisClient:
         except (RedisError, OSError) as error:
             said, code = str(error) or "no reply in time", getattr(error, "status_code", None)
             said = f"{code} {said}" if code and not said.startswith(code) else said
-            is_refused = isinstance(error, ResponseError) and not said.startswith(_UNKNOWN)
+            is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(said)
             is_refused &= not replies  # a refused WAIT does not undo its write
             if connection is not None and len(commands) > 1:  # a reply may still be on its way
                 await connection.disconnect(nowait=True)

@@ -23,7 +23,7 @@ _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
     SIBLINGS: lambda trial: any(len(one.shown or ()) > 1 for one in trial.operations),
     HINT: lambda trial: trial.head.hints.get("stored", 0) > 0,
     REPAIR: lambda trial: rise(trial, (*MENDED, *READ_REPAIRS)) > 0,
-    UNMET: lambda trial: any(one.status == 503 for one in trial.operations),
+    UNMET: lambda trial: any(one.status in (503, 507) for one in trial.operations),
 }
 
 

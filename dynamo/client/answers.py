@@ -23,7 +23,7 @@ from dynamo.client.errors import (
 from dynamo.client.headers import DELETED, PRIMARIES, read_context, read_ttl_s, read_value
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
-from dynamo.errors import DeadlineExceeded, QuorumError, RequestError
+from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, out_of_space
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 JsonObject = dict[str, Json]
@@ -74,6 +74,8 @@ def failure(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
         )
         # The line "stored by ..." only repeats the headers in words.
         error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
+        if answer.status == 507:
+            return out_of_space(error, error.reason)
         if error.reason:
             error.add_note(error.reason)
         return error

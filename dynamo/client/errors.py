@@ -16,6 +16,7 @@
         |       |-- Denied        the login, a grant or TLS is missing: 401, 403, 426
         |       `-- RateLimited   too many requests: `retry_after_s`
         |-- QuorumError       too few replicas: `needed`, `got`
+        |   `-- OutOfSpace    nodes have no free space; no other endpoint is tried
         `-- DeadlineExceeded  the time ran out after `acks` replicas had acknowledged
             `-- NoAnswer      the endpoint did not answer at all
 

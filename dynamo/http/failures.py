@@ -9,6 +9,7 @@
     NotReady              503    this node has not joined yet
     Overloaded            503    a limit was reached
     QuorumError           503    too few replicas
+    OutOfSpace            507    too few of them have free space
     DeadlineExceeded      503    the time ran out
     other RequestErrors   503    the outcome is unknown; so is that of a BadRequest which is not
                                  definite
@@ -34,6 +35,7 @@ from dynamo.errors import (
     NotLoggedIn,
     NotPresent,
     ObjectTooLarge,
+    OutOfSpace,
     QuorumError,
     QuorumTooLarge,
     RequestError,
@@ -62,7 +64,7 @@ def reply_to(error: DynamoError, method: str) -> Reply:
     """The answer to a request that ended with `error`."""
     said = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
-        said += f"{error.reason}\n"
+        said = f"{error.args[0]}\n{error.reason}\n"
     if isinstance(error, UnknownBucketType):
         return text(404, str(error))
     if isinstance(error, UnknownUser):
@@ -79,6 +81,8 @@ def reply_to(error: DynamoError, method: str) -> Reply:
         return text(400, said)
     if isinstance(error, LevelTooLow):
         return failed(method, text(409, said), error)
+    if isinstance(error, OutOfSpace):
+        return failed(method, text(507, said), error)
     if isinstance(error, RequestError):
         reply = text(503, said)
         if isinstance(error, QuorumError) and error.what in _UNTYPED and method == "DELETE":
@@ -116,7 +120,7 @@ def failed(method: str, reply: Reply, error: DynamoError | None) -> Reply:
         definite = reply.status == 503 if error is None else error.definite
         acks = error.acks if isinstance(error, RequestError) else 0
         head += f"X-Dynamo-Acks: {acks}\r\nX-Dynamo-Definite: {str(definite).lower()}\r\n"
-        if reply.status == 503 and not definite:
+        if reply.status in (503, 507) and not definite:
             body += _in_doubt(acks)
     if error is not None and error.receipt:
         head += receipt_line(error.receipt)

@@ -13,13 +13,17 @@ from dynamo.errors import (
     Corrupted,
     DeadlineExceeded,
     DynamoError,
+    HintsFull,
+    NoRoom,
     NotReady,
+    OutOfSpace,
     Overloaded,
     PlacementAhead,
     PlacementPassed,
     QuorumError,
     RequestError,
     StorageError,
+    out_of_space,
 )
 from dynamo.rpc.messages.base import Failed
 
@@ -41,6 +45,9 @@ class FailureCode(enum.IntEnum):
     CODEC = 9
     PLACEMENT_PASSED = 10
     PLACEMENT_AHEAD = 11
+    NO_ROOM = 12
+    HINTS_FULL = 13
+    OUT_OF_SPACE = 14
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -57,6 +64,9 @@ _CODES: dict[type, FailureCode] = {
     CodecError: FailureCode.CODEC,
     PlacementPassed: FailureCode.PLACEMENT_PASSED,
     PlacementAhead: FailureCode.PLACEMENT_AHEAD,
+    NoRoom: FailureCode.NO_ROOM,
+    HintsFull: FailureCode.HINTS_FULL,
+    OutOfSpace: FailureCode.OUT_OF_SPACE,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -70,15 +80,18 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.CODEC: CodecError,
     FailureCode.PLACEMENT_PASSED: PlacementPassed,
     FailureCode.PLACEMENT_AHEAD: PlacementAhead,
+    FailureCode.NO_ROOM: NoRoom,
+    FailureCode.HINTS_FULL: HintsFull,
 }
 
 
 def to_failed(error: DynamoError) -> Failed:
     """The reply for a request that failed with `error`."""
+    text = error.reason if isinstance(error, OutOfSpace) else str(error)
     return Failed(
         code=_code_of(error),
         # Texts may quote bytes of a client that are not valid UTF-8.
-        text=str(error).encode("utf-8", "backslashreplace").decode()[:TEXT_CHARS_MAX],
+        text=text.encode("utf-8", "backslashreplace").decode()[:TEXT_CHARS_MAX],
         what=error.what if isinstance(error, QuorumError) else "",
         needed=error.needed if isinstance(error, QuorumError) else 0,
         got=error.got if isinstance(error, QuorumError) else 0,
@@ -95,13 +108,15 @@ def to_error(failed: Failed) -> DynamoError:
     and checked first.
     """
     error: DynamoError
-    if failed.code == FailureCode.QUORUM:
+    if failed.code in (FailureCode.QUORUM, FailureCode.OUT_OF_SPACE):
         error = QuorumError(
             failed.what[:TEXT_CHARS_MAX],
             needed=failed.needed,
             got=failed.got,
             definite=failed.definite,
         )
+        if failed.code == FailureCode.OUT_OF_SPACE:
+            error = out_of_space(error, failed.text[:TEXT_CHARS_MAX])
     else:
         error = _CLASSES.get(failed.code, RequestError)(failed.text[:TEXT_CHARS_MAX])
         error.definite = failed.definite

@@ -2,7 +2,7 @@
 
 After a failure, a request is sent to the next endpoint only if it may be repeated, like a read, or
 if the failure is definite. A write of unknown outcome may have been applied, and sending it again
-would create a concurrent write.
+would create a concurrent write. Nor is a write sent again for which the nodes have no free space.
 
 A slow endpoint pings like a dead one, so an endpoint that is silent for `PATIENCE_S` is pinged. If
 it does not answer the ping either, a read goes to the next endpoint. A write cannot do so once it
@@ -17,7 +17,7 @@ from typing import TypeVar
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
 from dynamo.client.network.endpoints import Endpoints
 from dynamo.client.requests import Attempt, Request
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
 PATIENCE_S = 0.4
 """How long an endpoint may be silent before it is pinged, and how long a ping may take."""
@@ -79,7 +79,7 @@ class Failover:
                 self._endpoints.record(url, self._now_s(), answered=not has_failed)
                 failures.append(error)
                 may_go_on = error.definite or request.may_be_repeated
-                if not may_go_on or self._now_s() >= deadline_s:
+                if not may_go_on or isinstance(error, OutOfSpace) or self._now_s() >= deadline_s:
                     break
             else:
                 self._endpoints.record(url, self._now_s(), answered=True)

@@ -175,6 +175,11 @@ RESPONSES: Final[Mapping[str, Json]] = {
         {**TEXT_BODY, **PAGE_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),
+    "OutOfSpace": answer(
+        "Too few replicas have free space; the text names those that have none.",
+        TEXT_BODY,
+        ("X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
+    ),
 }
 """Answers that many operations have, by name."""
 
@@ -198,7 +203,11 @@ ALWAYS: Final[Answers] = {
 WITH_FORMS: Final[Answers] = {**ALWAYS, "406": shared("NotAcceptable")}
 """Those of reads whose format depends on `Accept`."""
 
-WHEN_WRITING: Final[Answers] = {**ALWAYS, "503": shared("WriteUnavailable")}
+WHEN_WRITING: Final[Answers] = {
+    **ALWAYS,
+    "503": shared("WriteUnavailable"),
+    "507": shared("OutOfSpace"),
+}
 
 WITH_BODY: Final[Answers] = {
     **WHEN_WRITING,

@@ -369,7 +369,7 @@ class RedisClients:
         is_conditional = change.is_claim or not (change.adds or change.removes)
         is_conditional |= change.text.endswith("XX") or change.text.startswith("GETDEL")
         if isinstance(reply, Error):
-            is_unknown = reply.startswith("ERR outcome unknown")
+            is_unknown = reply.startswith("ERR outcome unknown") or "may still take effect" in reply
             change.outcome = Outcome.UNKNOWN if is_unknown else Outcome.FAILED
             # A node that is paused may not even have read it, and no deadline counts a suspend.
             if not reply.endswith("TimeoutError") and not self._commands.has_suspends:

@@ -110,4 +110,7 @@ def test_the_wire_numbers_never_change() -> None:
         ("CODEC", 9),
         ("PLACEMENT_PASSED", 10),
         ("PLACEMENT_AHEAD", 11),
+        ("NO_ROOM", 12),
+        ("HINTS_FULL", 13),
+        ("OUT_OF_SPACE", 14),
     ]

@@ -18,7 +18,7 @@ before anything is sent. If there is none and the other nodes are too few, the w
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from copy import copy
 
 from dynamo.core.cluster.ring import Route
@@ -31,12 +31,15 @@ from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
     DynamoError,
+    HintsFull,
+    NoRoom,
     Overloaded,
     PlacementAhead,
     PlacementPassed,
     QuorumError,
     RequestError,
     StorageError,
+    out_of_space,
 )
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.tracing import Notes, Replies, untraced_account
@@ -46,6 +49,11 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 CheckRoom = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
 encoded state."""
+
+_NO_SPACE: Mapping[type[StorageError], str] = {
+    NoRoom: "no free space on {}: delete keys, or add disk space or nodes",
+    HintsFull: "no free space for hints on {}: start the missing nodes, or raise hints_bytes_max",
+}
 
 
 class Write:
@@ -132,7 +140,7 @@ class Write:
             if self._tally.verdict is Verdict.LOST:
                 refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
-                raise refusal from error
+                raise _with_cause(refusal, {me: error}) from error
 
     def start(self, state: bytes, *, stored_by: NodeId | None) -> None:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
@@ -218,7 +226,8 @@ class Write:
         if definite and self._bad_request is not None:
             return self._bad_request
         what, needed, got = tally.shortfall()
-        return QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
+        error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
+        return _with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})
 
     def _cover_failure(self, primary: NodeId, failed: NodeId, error: DynamoError) -> None:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
@@ -296,6 +305,16 @@ def tally_of(route: Route, quorum: WriteQuorum) -> Tally:
 def _too_few_nodes(tally: Tally) -> QuorumError:
     what, needed, got = tally.shortfall(before_sending=True)
     return QuorumError(what, needed=needed, got=got, definite=True)
+
+
+def _with_cause(error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:
+    """`OutOfSpace` if a node had no space. A write is lost at the first failure too many."""
+    causes = [
+        said.format(", ".join(nodes))
+        for kind, said in _NO_SPACE.items()
+        if (nodes := sorted(node for node, reply in replies.items() if isinstance(reply, kind)))
+    ]
+    return out_of_space(error, "; ".join(causes)) if causes else error
 
 
 def _ignore(_node: NodeId, _reply: Done | DynamoError) -> None:

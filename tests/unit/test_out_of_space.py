@@ -1,0 +1,67 @@
+"""A write that fails for space, on its way from its coordinator to a client."""
+
+import asyncio
+import pickle
+
+import pytest
+
+from dynamo import OutOfSpace, QuorumError
+from dynamo.client.answers import Answer, failure
+from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.failover import Failover
+from dynamo.client.requests import Request
+from dynamo.errors import out_of_space
+from dynamo.http import failures as http
+from dynamo.resp import failures as resp
+from dynamo.rpc.failures import to_error, to_failed
+
+REASON = "no free space on n2"
+
+either = pytest.mark.parametrize("definite", [False, True])
+
+
+def refusal(definite):
+    error = QuorumError("W", needed=2, got=1, definite=definite, acks=int(not definite))
+    return out_of_space(error, REASON)
+
+
+@either
+def test_it_reaches_the_client_with_all_its_facts(definite):
+    reply = http.reply_to(to_error(to_failed(refusal(definite))), "PUT")
+    headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
+    error = failure(Answer(status=reply.status, headers=headers, body=reply.body), read=False)
+    assert (reply.status, "retry-after" in headers) == (507, False)
+    assert type(error) is OutOfSpace
+    assert vars(error) == vars(refusal(definite))
+    assert REASON in str(pickle.loads(pickle.dumps(error)))
+
+
+@either
+def test_a_redis_client_is_not_told_to_send_it_again(definite):
+    said = str(resp.reply_to(refusal(definite)))
+    assert said.startswith(f"OOM {REASON}")
+    assert ("may still take effect" in said) is not definite
+    assert "no effect" not in said
+    assert "outcome unknown" not in said
+
+
+@either
+def test_the_client_asks_no_other_endpoint(definite):
+    asked = []
+
+    async def ask(attempt):
+        asked.append(attempt.url)
+        raise refusal(definite)
+
+    async def ping(_url):
+        return True
+
+    async def main():
+        failover = Failover(Endpoints(["http://a", "http://b"], rest_s=1.0), ping)
+        request = Request(method="PUT", path="/", is_idempotent=True)
+        with pytest.raises(OutOfSpace):
+            await failover.first(request, asyncio.get_running_loop().time() + 5, ask)
+        await failover.close()
+
+    asyncio.run(main())
+    assert len(asked) == 1
