@@ -29,9 +29,9 @@ from dynamo.core.buckets.property_rules import (
     contradictions,
     known_names,
     nearest_name,
+    own_errors,
 )
 from dynamo.core.ids import Address, NodeId, is_node_id
-from dynamo.core.lifetimes import lifetime_errors
 from dynamo.errors import ConfigError
 from dynamo.process.text_files import NotText, read_text
 
@@ -243,7 +243,7 @@ def _check_properties(
                 f" the nearest known is {nearest_name(name)}"
             )
     good, reasons = coerced(given)
-    for name in reasons | lifetime_errors(good):
+    for name in reasons | own_errors(good):
         raise ConfigError(
             f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
         )

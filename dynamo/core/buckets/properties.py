@@ -11,6 +11,7 @@ from typing import TypeVar, cast
 
 import msgspec
 
+from dynamo.core.buckets.eviction import Eviction, eviction_of
 from dynamo.core.lifetimes import Lifetime, lifetime_of
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumTooLarge
@@ -113,6 +114,11 @@ class Properties:
     def lifetime(self) -> Lifetime:
         """How long values live unless their write says otherwise."""
         return lifetime_of(self.everything)
+
+    @cached_property
+    def eviction(self) -> Eviction:
+        """Which live keys may be deleted to free space."""
+        return eviction_of(self.everything)
 
     def read_quorum(self, asked: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.

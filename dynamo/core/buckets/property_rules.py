@@ -1,13 +1,15 @@
 """The names, defaults and allowed values of bucket properties.
 
-All but `ttl_s` and `ttl_jitter` are Riak's, and so are the conversions and error texts: its clients
-read the properties of a bucket, change one and write the whole set back. Properties that this store
-does not use (hooks, vector clock pruning, a backend's name) are stored and returned all the same.
+All but `ttl_s`, `ttl_jitter` and `eviction` are Riak's, and so are the conversions and error texts:
+its clients read the properties of a bucket, change one and write the whole set back. Properties
+that this store does not use (hooks, vector clock pruning, a backend's name) are stored and returned
+anyway.
 """
 
 import difflib
 from collections.abc import Callable, Iterable, Mapping
 
+from dynamo.core.buckets.eviction import ALLOWED_EVICTION, eviction_errors
 from dynamo.core.cluster.fact_json import to_text
 from dynamo.core.lifetimes import ALLOWED, lifetime_errors
 from dynamo.core.quorum import N_MAX
@@ -64,8 +66,13 @@ NOT_CONSISTENT = "there is no strong consistency here"
 
 _SET_AT_CREATION = ("write_once", "consistent")
 
-_NAMES_WITHOUT_CHECK = frozenset({"backend", "claimant", "datatype", *ALLOWED})
-"""Not checked in stored facts. A TTL is checked where it is set, as 0.1.0 stored any value."""
+_NAMES_WITHOUT_CHECK = frozenset({"backend", "claimant", "datatype", "eviction", *ALLOWED})
+"""Not checked in stored facts, as earlier releases stored any value; but see `own_errors`."""
+
+
+def own_errors(given: Mapping[str, object]) -> dict[str, str]:
+    """Errors by name in the properties that Riak lacks. They are checked where they are set."""
+    return lifetime_errors(given) | eviction_errors(given)
 
 
 def coerced(properties: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
@@ -119,7 +126,7 @@ def complete_type(given: Mapping[str, object]) -> dict[str, object]:
 def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Errors by name if a bucket type cannot be created with these properties; else empty."""
     good, reasons = coerced(given)
-    reasons |= contradictions(complete_type(good), typed=True) | lifetime_errors(good)
+    reasons |= contradictions(complete_type(good), typed=True) | own_errors(good)
     if "active" in given:
         reasons["active"] = "Cannot modify active property"
     if "claimant" in given:
@@ -156,7 +163,7 @@ def change_errors(
     made = contradictions({**current, **new}, typed=typed)
     made = {name: why for name, why in made.items() if name in new or name not in was}
     forbidden = _forbidden_for_types if typed else _forbidden_for_all
-    return made | forbidden(current, good) | lifetime_errors(new) | reasons
+    return made | forbidden(current, good) | own_errors(new) | reasons
 
 
 def _forbidden_for_types(
@@ -300,6 +307,7 @@ _ALLOWED_VALUES: Mapping[str, str] = {
     **dict.fromkeys(QUORUMS, 'a whole number from 1, "one", "quorum" or "all"'),
     **dict.fromkeys(QUORUMS_FROM_0, 'a whole number from 0, "one", "quorum" or "all"'),
     **ALLOWED,
+    "eviction": ALLOWED_EVICTION,
     "n_val": f"a whole number from 1 to {N_MAX}",
     "sync_on_write": '"backend", "one" or "all"',
     "hll_precision": "a whole number from 4 to 16",

@@ -6,6 +6,7 @@ They are made from the rules that check properties, so a new property is describ
 from collections.abc import Mapping
 from typing import Final
 
+from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.property_rules import (
     BOOLEANS,
     COUNT_MAX,
@@ -52,6 +53,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "n_val": _whole_number(1, N_MAX),
     "sync_on_write": {"type": "string", "enum": ["backend", "one", "all"]},
     "hll_precision": _whole_number(4, 16),
+    "eviction": {"type": "string", "enum": [one.value for one in Eviction]},
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,
 }
@@ -75,6 +77,7 @@ _USES: Final = {
     "datatype": "Set when the bucket type is created.",
     "dvv_enabled": "Kept and shown; contexts are dotted version vectors always.",
     "dw": "Replicas that must hold a write on disk.",
+    "eviction": "Which keys a node deletes when its disk is nearly full.",
     "hll_precision": "A HyperLogLog takes 2 to this power of bytes; it can only be lowered.",
     "last_write_wins": "Whether clocks decide between concurrent values, which loses some.",
     "linkfun": "Kept and shown, without effect here.",

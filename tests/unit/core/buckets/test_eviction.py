@@ -1,0 +1,23 @@
+"""The property `eviction`."""
+
+import pytest
+
+from dynamo.core.buckets.eviction import Eviction, eviction_of
+from dynamo.core.buckets.property_rules import DEFAULTS, change_errors, coerced, creation_errors
+
+
+@pytest.mark.parametrize("policy", Eviction)
+def test_a_policy_can_be_set(policy):
+    given = {"eviction": policy.value}
+    assert not creation_errors(given)
+    assert not change_errors(DEFAULTS, given, typed=False)
+    assert eviction_of(given) is policy
+
+
+@pytest.mark.parametrize("wrong", ["allkeys-lru", "", True, None, 1, [], {}])
+def test_any_other_value_is_refused_and_evicts_nothing_if_it_was_stored_before(wrong):
+    given = {"eviction": wrong}
+    assert "allkeys-random" in creation_errors(given)["eviction"]
+    assert "eviction" in change_errors(DEFAULTS, given, typed=False)
+    assert coerced(given) == (given, {})
+    assert eviction_of(given) is Eviction.NONE
