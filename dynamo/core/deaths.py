@@ -1,9 +1,11 @@
-"""From when a stored state shows nothing, whatever the bucket: it can be collected then."""
+"""From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
 
-from dynamo.core.codec import UNDECIDED, decode_siblings, written_death_ms
+from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, written_death_ms
 from dynamo.core.datatypes.join import lives_of, values_of, versions_of
-from dynamo.core.datatypes.versions import level_of
+from dynamo.core.datatypes.versions import Version, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
+from dynamo.core.siblings import Siblings
+from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
 
@@ -32,3 +34,20 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
     """Whether there are siblings, and each is a tombstone or has expired."""
     at_ms = death_ms(encoded)
     return at_ms is not None and at_ms <= max(now_ms, 0)
+
+
+def tombstone_for(state: Siblings) -> bytes:
+    """The encoded tombstone that may take the place of all siblings of a state.
+
+    It has the time of the newest of them. So where the newest value is shown, it hides the
+    concurrent ones that they hid, and no others. That of a data type has seen all their entries,
+    so a concurrent update brings back none, whether they had it or had removed it.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    values = values_of(state)
+    at_ms = max((value.modified_at_ms for value in values), default=0)
+    if any(value.datatype_state for value in values):
+        return encode_value(to_value(Version(state.seen()), at_ms))
+    return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

@@ -197,6 +197,7 @@ class Assembly(ABC):
             self._restore,
             self.witnesses,
             self.replica.fetcher,
+            self.replica.space,
         )
         self._send = self.dispatch.send
         self._host = Host(

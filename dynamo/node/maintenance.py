@@ -17,6 +17,9 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrubbing import Scrubbing
 from dynamo.node.requests.writes.version_generator import VersionGenerator
+from dynamo.node.space.reclaiming import Reclaiming
+from dynamo.node.space.replacing import Replacing
+from dynamo.node.space.victims import Victims
 from dynamo.node.stores import Stores
 from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
@@ -183,6 +186,8 @@ class Maintenance:
             forget_detached=versions.forget,
             has_detached=versions.has_detached,
         )
+        victims = Victims(view, stores, passed_ms, rng)
+        replacing = Replacing(view, stores, host, victims, call_timeout_s)
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,
@@ -193,6 +198,7 @@ class Maintenance:
             self.pulling,
             self.orphans,
             self.expired,
+            Reclaiming(stores, host, hint_expiry, victims, replacing, is_serving),
         ]
         if config.anti_entropy:
             self.parts.append(self.anti_entropy)

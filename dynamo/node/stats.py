@@ -68,6 +68,7 @@ class Counters:
     ] = 0
     tombstones_collected: Annotated[int, "deleted keys collected"] = 0
     expired_keys_collected: Annotated[int, "expired keys collected"] = 0
+    expired_keys_replaced: Annotated[int, "expired keys replaced by tombstones to free space"] = 0
     evicted_keys: Annotated[int, "keys that this node deleted to free space"] = 0
 
     def figures(self) -> list[Figure]:

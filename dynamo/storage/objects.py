@@ -29,11 +29,12 @@ from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.siblings import Siblings
-from dynamo.errors import StorageError
+from dynamo.errors import NoRoom, StorageError
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import UNREAD, Change, Companion
 from dynamo.storage.dropped import DroppedBuckets
 from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Put, Table
+from dynamo.storage.free_space import FreeSpace
 from dynamo.storage.object_reader import ObjectReader
 from dynamo.storage.records import seal
 
@@ -63,6 +64,7 @@ class ObjectStore(ObjectReader):
 
     Attributes:
         minter: mints the dots of its writes.
+        space: how much is free.
         on_written: called with the keys of each page of writes that is coordinated here.
     """
 
@@ -83,6 +85,7 @@ class ObjectStore(ObjectReader):
         """
         super().__init__(engine, partition_of, self._in_doubt)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
+        self.space = FreeSpace(engine)
         self._companions = [*companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self._pending: dict[bytes, _Pending] = {}
@@ -144,6 +147,7 @@ class ObjectStore(ObjectReader):
 
         Raises:
             CodecError: a state or key does not decode; that key and the later ones are not stored.
+            NoRoom: the disk is full, and a new key is dead or will be; likewise.
             Overloaded: too much waits for the disk; likewise.
             StorageError: the disk cannot be read; likewise.
         """
@@ -172,7 +176,12 @@ class ObjectStore(ObjectReader):
             self.minter.renew()  # only a restore brings an own dot back; the next ones may be used
         if not held:
             check_encoded_key(key)
-            return held if self._is_collected(key, incoming) else incoming
+            if self._is_collected(key, incoming):
+                return held
+            if self.space.is_full(len(incoming)) and death_ms(incoming) is not None:
+                # A failed commit would count as a removed value, and delay the key's collection.
+                raise NoRoom("no room on the disk")
+            return incoming
         if theirs.merge(ours) is theirs:
             return incoming
         merged = ours.merge(theirs)

@@ -89,7 +89,8 @@ def test_a_new_node_cures_a_full_cluster_in_which_each_node_has_missed_writes():
             fill(world, [name])
         await world.start(world.add_machine())
         await world.all_well(within_s=120)
-        await until(lambda: all(m.disk.room_bytes for m in world.machines.values()), within_s=20)
+        disks = [machine.disk for machine in world.machines.values()]
+        await until(lambda: all(disk.room_bytes > 2000 for disk in disks), within_s=20)
         await write(world, [key_of("again")])
         assert await missed(world, "n4", ReadQuorum(n=3, r=3, sloppy=False)) == 0
 

@@ -1,4 +1,4 @@
-"""Holds a request back until the objects that it reads or changes are fetched from the disk.
+"""Holds a request back until its objects are fetched from the disk, or space is freed for them.
 
 The request then passes all checks, and is refused if its time is up. So to everything else it is a
 request that took longer on the network, for which the proofs of moves and tombstones allow.
@@ -6,14 +6,23 @@ request that took longer on the network, for which the proofs of moves and tombs
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
+from dynamo.core.codec import written_death_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Asked, Handler
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Awaits, Request
-from dynamo.rpc.messages.replicas import HeldLarge, ReplicaGet
+from dynamo.rpc.messages.replicas import (
+    HeldLarge,
+    ReplicaGet,
+    ReplicaPut,
+    ReplicaPutPart,
+    ReplicaPuts,
+)
 from dynamo.storage.fetching import Fetcher
+from dynamo.storage.free_space import FreeSpace
 
 
 def _own_keys(request: Request[Any]) -> Sequence[bytes]:
@@ -38,7 +47,6 @@ def holds_back(
     awaited = [key for key in _own_keys(request) if fetcher.would_wait(key, clock_only)]
     if not awaited:
         return False
-    loop = asyncio.get_running_loop()
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
         # Large states get more time. A peer allows it when it asks for their parts.
         if is_own:
@@ -46,14 +54,33 @@ def holds_back(
         elif size_bytes > LARGE_BYTES and not request.version_only:
             asked.respond(HeldLarge(size_bytes))
             return True
-
-    def fetched(is_in_time: bool) -> None:
-        try:
-            if not is_in_time or loop.time() >= asked.deadline_s:
-                raise DeadlineExceeded(definite=True)
-            handle(request, asked)
-        except DynamoError as error:
-            loop.call_soon(asked.respond, error)
-
-    fetcher.fetch(awaited, asked.deadline_s, fetched)
+    fetcher.fetch(awaited, asked.deadline_s, partial(_go_on, request, asked, handle))
     return True
+
+
+def waits_for_space(space: FreeSpace, request: Request[Any], asked: Asked, handle: Handler) -> bool:
+    """As `holds_back`, for a write of values while space is being freed."""
+    size_bytes = _stored_bytes(request)
+    if not (size_bytes and space.would_wait(size_bytes)):
+        return False
+    space.wait(size_bytes, asked.deadline_s, partial(_go_on, request, asked, handle, True))
+    return True
+
+
+def _stored_bytes(request: Request[Any]) -> int:
+    """The size of the states in a write. Tombstones free space, so they do not count."""
+    if type(request) is ReplicaPutPart:
+        return 0 if request.offset else max(request.size_bytes, 0)
+    states = request.states if type(request) is ReplicaPuts else []
+    states = [request.state] if type(request) is ReplicaPut else states
+    return sum(len(state) for state in states if written_death_ms(state) != 0)
+
+
+def _go_on(request: Request[Any], asked: Asked, handle: Handler, is_in_time: bool) -> None:
+    loop = asyncio.get_running_loop()
+    try:
+        if not is_in_time or loop.time() >= asked.deadline_s:
+            raise DeadlineExceeded(definite=True)
+        handle(request, asked)
+    except DynamoError as error:
+        loop.call_soon(asked.respond, error)

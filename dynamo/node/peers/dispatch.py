@@ -22,7 +22,7 @@ from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Asked, Handlers, Part, merged
-from dynamo.node.peers.cold_reads import holds_back
+from dynamo.node.peers.cold_reads import holds_back, waits_for_space
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
 from dynamo.rpc.caller import OnReply
@@ -30,6 +30,7 @@ from dynamo.rpc.messages.base import Fence, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.server import Respond
 from dynamo.storage.fetching import Fetcher
+from dynamo.storage.free_space import FreeSpace
 
 _FOR_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
 """A removed node of release 0.1.0 passes the gate, and needs these to hear of its removal."""
@@ -47,6 +48,7 @@ class Dispatch:
         restore: Restore,
         witnesses: Witnesses,
         fetcher: Fetcher,
+        space: FreeSpace,
     ) -> None:
         self._view = view
         self._epochs = epochs
@@ -55,6 +57,7 @@ class Dispatch:
         self._restore = restore
         self._witnesses = witnesses
         self._fetcher = fetcher
+        self._space = space
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -69,6 +72,10 @@ class Dispatch:
     ) -> None:
         """Answer a peer. If this raises an error, it becomes the answer."""
         asked = Asked(peer, deadline_s, respond)
+        if not (self._space.is_near and waits_for_space(self._space, request, asked, self._fetch)):
+            self._fetch(request, asked)
+
+    def _fetch(self, request: Request[Any], asked: Asked) -> None:
         if not (
             self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer)
         ):

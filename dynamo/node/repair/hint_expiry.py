@@ -1,11 +1,11 @@
 """Drops undelivered hints that are not needed any more (Dynamo 4.6, 4.7).
 
 A hint may be the only copy of an acknowledged write, so it is not dropped only because it is old or
-because there is no room. If hints are too old, or there are too many, the other primaries of their
-keys are asked, starting with the oldest hint. A hint is dropped when all of them confirm that they
-have its write on disk; anti-entropy then brings it to the node that the hint was for. Primaries
-that lack the write are sent it first. The hint stays if one of them cannot be reached, or if there
-is no other primary.
+because there is no room. If hints are too old, or too many for their limit or for the disk, the
+other primaries of their keys are asked, starting with the oldest hint. A hint is dropped when all
+of them confirm that they have its write on disk; anti-entropy then brings it to the node that the
+hint was for. Primaries that lack the write are sent it first. The hint stays if one of them cannot
+be reached, or if there is no other primary.
 
 A write that was on two machines remains on two: there must be two other primaries, or this node
 must be one, whose own copy and hint are on the same disk anyway. If the others all share a machine,
@@ -171,17 +171,25 @@ class HintExpiry(Part):
             if expired := self._hints.counts.expired - expired_before:
                 log.info("hints expired", extra={"hints": expired})
 
+    async def drop_while(self, is_needed: Callable[[], bool]) -> None:
+        """Drop hints of any age while the disk needs their space, without waiting for the pacer."""
+        oldest = self._hints.oldest()
+        while is_needed() and (rows := list(itertools.islice(oldest, 4 * HINTS_AT_ONCE))):
+            # Also those for a target that can be reached: it may be too full to take them.
+            await self._expire_some(rows, is_paced=False)
+
     def _is_due(self, row: HintRow, before_ms: int, *, is_full: bool) -> bool:
         if row.hinted_at_ms < before_ms:
             return True
         # A hint that is being delivered makes room anyway.
         return is_full and not (self._delivers and row.target in self._view.reachable)
 
-    async def _expire_some(self, rows: Sequence[HintRow]) -> None:
+    async def _expire_some(self, rows: Sequence[HintRow], *, is_paced: bool = True) -> None:
         """Drop some hints, if other nodes have their writes."""
         found = [(row, self._others(row.target, row.key)) for row in rows]
         asked = [(row, others) for row, others in found if others]
-        await self._pacer.admit(1 + sum(len(others) for _, others in asked))
+        if is_paced:
+            await self._pacer.admit(1 + sum(len(others) for _, others in asked))
         await asyncio.sleep(0)  # the pacer may admit many at once, and other tasks must run too
         outcomes = await asyncio.gather(
             *(self._expire(row, others) for row, others in asked), return_exceptions=True

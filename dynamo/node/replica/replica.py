@@ -11,7 +11,7 @@ from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import Conflicts
-from dynamo.errors import BadRequest, Corrupted, DynamoError, NotReady, StorageError
+from dynamo.errors import BadRequest, Corrupted, DynamoError, NoRoom, NotReady, StorageError
 from dynamo.node.calls import DONE
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Handlers, Part, answered_by
@@ -48,6 +48,7 @@ class Replica(Part):
         refill: Refill | None = None,
     ) -> None:
         self.fetcher = objects.fetcher
+        self.space = objects.space
         self._objects = objects
         self._hints = hints
         self._counters = counters
@@ -92,6 +93,7 @@ class Replica(Part):
             BadRequest: the hint is for an invalid node id.
             CodecError: the state does not decode.
             HintsFull: there is no room for the hint.
+            NoRoom: there is none for the copy.
             NotReady: this node is leaving.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
@@ -105,8 +107,12 @@ class Replica(Part):
         if request.stands_in_for:
             primary = _primary_of(request)
             self._hints.merge(primary, request.key, request.state, self._wall_ms(), stored)
-        else:
+            return
+        try:
             self._objects.merge(request.key, request.state, stored)
+        except NoRoom as error:
+            self.outcome(error)
+            raise
 
     def check_room(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is room for a hint now.

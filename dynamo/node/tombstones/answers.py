@@ -46,7 +46,7 @@ class Standing(enum.IntEnum):
     """The node holds what it should, but may have held a value recently."""
 
     MISSING = 2
-    """The node is a replica, but holds nothing."""
+    """The node is a replica, but holds nothing, although it has the space."""
 
     OTHER = 3
     """The node holds another state."""
@@ -172,7 +172,8 @@ class TombstoneAnswers(Part):
         self._forget_detached(key)
         state = self._objects.newest(key)
         digest = digest_of(state)
-        if digest != wanted:
+        # Freeing space must not need space, so a node that is short confirms without a copy.
+        if digest != wanted and (digest or not self._objects.space.is_short):
             return (
                 Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
             )

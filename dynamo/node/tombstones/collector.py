@@ -64,6 +64,9 @@ above stands for it too. Each write of a state that can expire is recorded as in
 keys have long been quiet when they expire. No step reads a wall clock. The time only says whether a
 state is dead, and each primary judges that for itself, so one wrong clock destroys nothing.
 
+A primary that is short of space may hold nothing instead of the tombstone. The steps hold for it as
+for a node that is no replica. So two full nodes or regions do not wait for each other's space.
+
 The proof does not cover a disk that returns to an older state: a node restored from a backup that
 is older than the collection, or a machine that loses what its disk had confirmed. Such a node must
 be started with an empty disk instead.

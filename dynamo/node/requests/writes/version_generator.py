@@ -41,7 +41,8 @@ EXPIRED_KEPT_MAX = 8
 
 PAUSE_S_MIN = 1.0
 PAUSE_S_MAX = 300.0
-"""How long the own copy is not written after a failure. Doubles with each further failure."""
+"""How long the own copy is not written after a failure. Doubles with each further failure.
+If space was low, the pause ends when it is freed."""
 
 
 class Store(Struct):
@@ -99,6 +100,7 @@ class VersionGenerator:
         self._siblings_bytes_max = siblings_bytes_max
         self._paused_until_s = -math.inf
         self._pause_s = PAUSE_S_MIN
+        self._is_paused_for_space = False
 
     def state_after(self, put: Store, state: Siblings, actor: Actor, floor: int) -> Siblings:
         """The `Update` of the own copy by a write.
@@ -136,6 +138,8 @@ class VersionGenerator:
             Overloaded: too many writes wait for the disk. No key has changed, nor if an update
                 raises.
         """
+        if self._is_paused_for_space and not self._objects.space.is_low:
+            self._is_paused_for_space, self._paused_until_s = False, -math.inf
         if self._clock_s() < self._paused_until_s:
             return []
 
@@ -144,6 +148,7 @@ class VersionGenerator:
                 self._pause_s = PAUSE_S_MIN
             else:
                 self._paused_until_s = self._clock_s() + self._pause_s
+                self._is_paused_for_space = self._objects.space.is_low
                 self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
             on_stored(error)
 

@@ -10,6 +10,7 @@ import logging
 from functools import partial
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
 from dynamo.core.quorum import WriteQuorum
@@ -26,6 +27,12 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import Update
 
 log = logging.getLogger(__name__)
+
+
+def stored_bytes(job: AnyJob) -> int:
+    """About how much a write adds to its coordinator's disk: a copy, and perhaps a hint."""
+    change = job.change
+    return 2 * (len(change.value) if isinstance(change, Store) else len(pack(change)))
 
 
 class WritePages:
@@ -51,6 +58,8 @@ class WritePages:
         env, fetcher, now_s = self.env, self.env.replica.fetcher, self.env.loop.time()
         # A full disk still takes deletes, so they must not share a commit with other writes.
         is_full, may_wait = len(jobs) > 1 and not env.replica.has_room, fetcher.is_needed
+        if (space := env.replica.space).is_near and not is_full:
+            is_full = space.would_wait(sum(map(stored_bytes, jobs)))
         page: list[tuple[AnyJob, Route, int | Write]] = []
         view, last = env.view, None
         for job in jobs:

@@ -29,7 +29,7 @@ from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_befo
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
-from dynamo.node.requests.writes.write_pages import WritePages
+from dynamo.node.requests.writes.write_pages import WritePages, stored_bytes
 
 
 class Writer:
@@ -129,6 +129,8 @@ class Writer:
         env, fetcher = self._env, self._env.replica.fetcher
         if job.writing is None:
             until_s = min(job.deadline_s, job.sends_until_s)
+            if env.replica.space.is_near:
+                await env.replica.space.waited(stored_bytes(job), until_s)
             # The own copy is read off the loop if it is cold or large, just before it is changed.
             if fetcher.would_wait(job.encoded) and not await fetcher.fetched(
                 [job.encoded], until_s

@@ -1,0 +1,1 @@
+"""Frees space on a disk that is nearly full: hints, expired values, eviction."""

@@ -1,0 +1,147 @@
+"""Frees space while a store is short of it (`storage/free_space.py`), in the order of the loss:
+
+1. Hints whose writes all other primaries have (`node/repair/hint_expiry.py`).
+2. The values of expired keys, in copies and hints. Their tombstones wait for the collector.
+3. Live keys of buckets with the property `eviction`.
+
+None of this needs free space or an absent node. It is not paced, because writes may wait for it.
+
+The tombstone of a small key is about as large as the key, which is gone only once it is collected.
+So small keys are evicted only as far as the tombstones that wait would not free enough.
+"""
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from dynamo.errors import DynamoError
+from dynamo.node.host import Host
+from dynamo.node.part import Job, Part
+from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
+from dynamo.node.space.replacing import Replacing
+from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.stores import Stores
+from dynamo.node.tasks import woken
+
+log = logging.getLogger(__name__)
+
+CHECK_S: Final = 1.0
+
+PAUSE_FACTOR: Final = 10
+PAUSE_S_MAX: Final = 60.0
+"""A choice of victims is used for so many times its own duration. So is the pause after a choice
+that has freed nothing."""
+
+MARGIN: Final = 1 / 8
+"""Of the wanted space. So much more is freed, so that one choice serves many writes."""
+
+KEYS_AT_ONCE: Final = 64
+BYTES_AT_ONCE: Final = 4 * 2**20
+
+
+class Reclaiming(Part):
+    """Frees the space of one node."""
+
+    def __init__(
+        self,
+        stores: Stores,
+        host: Host,
+        hint_expiry: HintExpiry,
+        victims: Victims,
+        replacing: Replacing,
+        is_serving: Callable[[], bool],
+    ) -> None:
+        self._stores = stores
+        self._space = stores.objects.space
+        self._clock_s = host.clock_s
+        self._hint_expiry = hint_expiry
+        self._victims = victims
+        self._replacing = replacing
+        self._is_serving = is_serving
+        self._chosen: deque[Victim] = deque()
+        self._chosen_until_s = -math.inf
+        self._pause_s = CHECK_S
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"free space": self.step}
+
+    async def step(self) -> None:
+        """Free space if it is short. Then pause until a write waits for it, or for an interval."""
+        space, pause_s = self._space, CHECK_S
+        space.refresh()
+        if space.is_short or self._has_many_hints:
+            try:
+                is_freed = self._is_serving() and await self._free()
+            except DynamoError as error:  # probably the disk
+                log.warning("space could not be freed", extra={"reason": str(error)})
+                is_freed = False
+            if not is_freed:
+                space.give_up()
+                pause_s = self._pause_s
+        space.demand.clear()
+        await woken(space.demand, pause_s)
+
+    @property
+    def _has_many_hints(self) -> bool:
+        return self._stores.hints.room.fullness > FULLNESS_MAX
+
+    def _is_needed(self) -> bool:
+        return self._space.missing_bytes(MARGIN) > 0
+
+    async def _free(self) -> bool:
+        """Returns whether enough is free now. If not, a fresh choice has freed nothing."""
+        if self._clock_s() >= self._chosen_until_s:
+            self._chosen.clear()
+        while self._is_needed() or self._has_many_hints:
+            is_fresh = not self._chosen
+            if is_fresh:
+                await self._choose()
+            if not await self._replace_chosen() and is_fresh:
+                self._space.refresh()
+                return not (self._space.is_short or self._has_many_hints)
+        self._space.hope()
+        return True
+
+    async def _choose(self) -> None:
+        def is_needed() -> bool:
+            self._space.refresh()
+            return self._is_needed()
+
+        began_s = self._clock_s()
+        await self._hint_expiry.drop_while(is_needed)
+        if self._is_needed() or self._has_many_hints:
+            only_hints, evicts_small = not self._is_needed(), self._evicts_small()
+            chosen = await self._victims.choose(only_hints=only_hints, evicts_small=evicts_small)
+            self._chosen.extend(chosen)
+        took_s = self._clock_s() - began_s
+        self._pause_s = min(max(PAUSE_FACTOR * took_s, CHECK_S), PAUSE_S_MAX)
+        self._chosen_until_s = self._clock_s() + self._pause_s
+
+    def _evicts_small(self) -> bool:
+        return self._space.missing_bytes(MARGIN) > self._stores.deleted.held * SMALL_BYTES
+
+    async def _replace_chosen(self) -> bool:
+        """Replace victims as long as space is needed. Returns whether anything was freed."""
+        is_freed = False
+        while self._chosen and (self._is_needed() or self._has_many_hints):
+            batch = self._next_batch()
+            if await self._replacing.replace(batch, evicts_small=self._evicts_small()):
+                is_freed = True
+                self._space.hope()
+            await asyncio.sleep(0)
+        return is_freed
+
+    def _next_batch(self) -> list[Victim]:
+        """Not much more than is needed. A live key goes only for the disk, not for hints."""
+        missing_bytes, by_ms = self._space.missing_bytes(MARGIN), self._victims.expired_by_ms()
+        left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
+        batch: list[Victim] = []
+        while self._chosen and len(batch) < KEYS_AT_ONCE and left_bytes > 0:
+            victim = self._chosen.popleft()
+            if missing_bytes or victim.until_ms <= by_ms:
+                batch.append(victim)
+                left_bytes -= victim.size_bytes or len(self._stores.objects.get(victim.key) or b"")
+        return batch

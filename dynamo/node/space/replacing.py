@@ -1,0 +1,157 @@
+"""Replaces the values of a key by a tombstone, with the replicas that can be reached.
+
+A value is never dropped under its clock, so equal clocks still mean equal states. The tombstone is
+an ordinary delete with a dot of its own, which every release can merge, repair and collect.
+
+1. The other primaries that answer tell their clocks, and what this node lacks is fetched. The key
+   is judged by the merge, so an extension that any of them has keeps it.
+2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
+   write that it has not seen survives it.
+3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
+   primaries are sent it, without a quorum and without hints: repair brings it to the rest.
+
+An absent replica may have an extension of these values. It then loses them whole, as by a delete.
+What is fetched is never stored or sent, so no old value gets past the proof for tombstones.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.conflicts import is_live
+from dynamo.core.deaths import death_ms, is_dead, tombstone_for
+from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId
+from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.errors import DynamoError, PeerError
+from dynamo.node.calls import call, call_all, held_clock
+from dynamo.node.host import Host
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.stores import Stores
+from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
+
+ASK_S_MAX: Final = 0.5
+SILENT_S: Final = 5.0
+"""A node that does not tell a clock in time is absent for so long. Writes may be waiting."""
+
+_T = TypeVar("_T")
+
+
+class _Commits:
+    """Commits that were begun together."""
+
+    def __init__(self) -> None:
+        self._ended: list[asyncio.Future[bool]] = []
+
+    def begin(self, commit: Callable[[Callable[[DynamoError | None], None]], _T]) -> _T:
+        ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        result = commit(lambda error: None if ended.done() else ended.set_result(error is None))
+        self._ended.append(ended)
+        return result
+
+    async def any_stored(self) -> bool:
+        return any(await asyncio.gather(*self._ended))
+
+
+class Replacing:
+    """Replaces values on one node."""
+
+    def __init__(
+        self, view: ClusterView, stores: Stores, host: Host, victims: Victims, timeout_s: float
+    ) -> None:
+        self._view = view
+        self._stores = stores
+        self._host = host
+        self._victims = victims
+        self._timeout_s = timeout_s
+        self._silent_until_s: dict[NodeId, float] = {}
+
+    async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
+        """Replace the values of the victims that still may go. Returns whether any is stored."""
+        by_ms, commits = self._victims.expired_by_ms(), _Commits()  # before the others are asked
+        clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
+        for victim, theirs in zip(victims, clocks, strict=True):
+            with suppress(DynamoError):  # a disk or a peer; the next pass finds the key again
+                merged = await self._merged(victim.key, theirs)
+                state = encode_siblings(merged)
+                if self._may_go(victim, state, by_ms, evicts_small=evicts_small):
+                    self._store(victim.key, merged, state, commits)
+        return await commits.any_stored()
+
+    def _others(self, key: bytes) -> list[NodeId]:
+        view = self._view
+        return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
+
+    async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes]:
+        host, request = self._host, ReplicaGet(key, "", True)
+        asked = [n for n in self._others(key) if self._silent_until_s.get(n, 0) <= host.clock_s()]
+        timeout_s = min(self._timeout_s, ASK_S_MAX)
+        replies = await call_all(host.send, dict.fromkeys(asked, request), timeout_s)
+        for node, reply in replies.items():
+            if isinstance(reply, PeerError):
+                self._silent_until_s[node] = host.clock_s() + SILENT_S
+        return {node: reply.data for node, reply in replies.items() if isinstance(reply, Held)}
+
+    async def _merged(self, key: bytes, clocks: Mapping[NodeId, bytes]) -> Siblings:
+        """All that this node and those others hold of a key."""
+        fetcher, theirs = self._stores.objects.fetcher, EMPTY
+        if fetcher.would_wait(key):
+            await fetcher.fetched([key], self._host.clock_s() + self._timeout_s)
+        merged = self._stores.known(key)
+        for node, clock in clocks.items():
+            if not merged.clock().covers(held_clock(clock)):
+                request = ReplicaGet(key, "", False)
+                held = await call(self._host.send, node, request, self._timeout_s)
+                theirs = theirs.merge(decode_siblings(held.data))
+                merged = self._stores.known(key).merge(theirs)
+        return merged
+
+    def _may_go(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
+        at_ms = death_ms(state)
+        if at_ms is not None and at_ms <= max(by_ms, 0):
+            return True
+        return (
+            (at_ms or math.inf) <= victim.until_ms
+            and self._victims.policy_of(victim.key) is not Eviction.NONE
+            and (evicts_small or len(state) > SMALL_BYTES)
+        )
+
+    def _store(self, key: bytes, merged: Siblings, state: bytes, commits: _Commits) -> None:
+        """Begin to store the tombstone for `merged`, which is `state`, unless a write is ahead."""
+        objects, hints = self._stores.objects, self._stores.hints
+        own = decode_siblings(objects.newest(key) or b"")
+        if not merged.clock().covers(own.clock()):
+            return
+        if is_live(merged):
+            counters, is_evicted = self._host.counters, not is_dead(state, self._host.cluster_ms())
+            state = self._write(key, merged, commits, has_copy=not own.is_empty)
+            counters.evicted_keys += is_evicted
+            counters.expired_keys_replaced += not is_evicted
+            for node in self._others(key):
+                self._host.send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
+        elif is_live(own):  # another node has written it
+            commits.begin(partial(objects.merge, key, state))
+        for target in sorted(hints.targets()):
+            if is_live(decode_siblings(hints.get(target, key) or b"")):
+                commits.begin(partial(hints.merge, target, key, state, self._host.wall_ms()))
+
+    def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
+        """Give the tombstone its dot. Returns the encoded state."""
+        tombstone = tombstone_for(merged)
+
+        def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
+            return own.write(actor, tombstone, merged.seen(), floor)
+
+        if has_copy:
+            return commits.begin(partial(self._stores.objects.write_page, [(key, update)]))[0]
+        # A hint may lack earlier dots of this node's actor (`core/actors.py`).
+        return encode_siblings(update(EMPTY, Actor(self._host.rng.randbytes(ACTOR_BYTES)), 0))
+
+
+def _ignore(_node: NodeId, _reply: object) -> None:
+    """Repair reaches a primary that has missed the tombstone."""

@@ -1,0 +1,178 @@
+"""Chooses the keys whose values make way when space is short. It reads lists, and no objects.
+
+    expired    of any bucket, the largest first; last those that another region may have extended
+    evicted    of buckets that ask for it: the nearest expiries, or keys at random
+
+One pass over the lists chooses an eighth of the keys that may be evicted, so a key's share of the
+work does not depend on the size of the store. Buckets of both policies give the same share.
+"""
+
+import asyncio
+import math
+import random
+from collections.abc import AsyncIterator, Callable
+from typing import Final, NamedTuple
+
+from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.datatypes.updates import SETTLED_MS
+from dynamo.core.deaths import death_ms
+from dynamo.core.ids import decode_key, prefixes_of
+from dynamo.errors import CodecError, Corrupted
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.stores import Stores
+from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+
+SMALL_BYTES: Final = 192
+"""A state up to this size is hardly larger than its tombstone."""
+
+CHOSEN_SHARE: Final = 8
+CHOSEN_MAX: Final = 50_000
+
+_PAGE: Final = 256
+
+
+class Victim(NamedTuple):
+    """A key whose values may be replaced by a tombstone.
+
+    Attributes:
+        key: encoded.
+        until_ms: it stays if it turns out to live longer than this; infinite if it never stays.
+        size_bytes: of its state; 0 if unknown.
+    """
+
+    key: bytes
+    until_ms: float
+    size_bytes: int
+
+
+class _Lowest:
+    """Of any number of victims, those of the lowest ranks."""
+
+    def __init__(self) -> None:
+        self.offered = 0
+        self._kept: list[tuple[float, Victim]] = []
+
+    def offer(self, rank: float, victim: Victim) -> None:
+        self.offered += 1
+        self._kept.append((rank, victim))
+        if len(self._kept) == 2 * CHOSEN_MAX:
+            self._kept = sorted(self._kept)[:CHOSEN_MAX]
+
+    def share(self, share: int) -> list[tuple[float, Victim]]:
+        """The lowest of them, each with its place among all that were offered, from 0 to 1."""
+        lowest = sorted(self._kept)[: min(self.offered // share + 1, CHOSEN_MAX)]
+        return [(at / self.offered, victim) for at, (_, victim) in enumerate(lowest)]
+
+
+class Victims:
+    """Finds the victims among the copies and hints of one node."""
+
+    def __init__(
+        self, view: ClusterView, stores: Stores, passed_ms: Callable[[], int], rng: random.Random
+    ) -> None:
+        self._view = view
+        self._stores = stores
+        self._passed_ms = passed_ms
+        self._rng = rng
+
+    def expired_by_ms(self) -> int:
+        """No extension of what has expired by this instant can be acknowledged any more."""
+        return self._passed_ms() - SETTLED_MS
+
+    def policy_of(self, key: bytes) -> Eviction:
+        """That of an encoded key's bucket."""
+        properties = self._view.properties.of(decode_key(key)[:2])
+        return Eviction.NONE if properties is None else properties.eviction
+
+    async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
+        """The next victims, in their order.
+
+        Args:
+            only_hints: the space for hints is short, and not the disk. Nothing is evicted then.
+            evicts_small: also keys whose space is freed only when their tombstones are collected.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        expired, nearest, drawn = _Lowest(), _Lowest(), _Lowest()
+        by_ms, regions = self.expired_by_ms(), self._view.regions
+        evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
+        async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
+            if at_ms <= by_ms:
+                if size_bytes > SMALL_BYTES:
+                    is_settled = at_ms <= regions.settled_ms(key, by_ms)
+                    rank = -size_bytes if is_settled else 1 / size_bytes
+                    expired.offer(rank, Victim(key, by_ms, size_bytes))
+            elif size_bytes >= evicted_bytes_min:
+                policy = self.policy_of(key)
+                if policy is Eviction.VOLATILE_TTL and at_ms < math.inf:
+                    nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
+                elif policy is Eviction.ALLKEYS_RANDOM and not self._has_copy(key):
+                    drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
+        if not only_hints:
+            async for key in self._copies_to_draw():
+                size_bytes = self._stores.objects.large.size_bytes(key)
+                drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
+        evicted = sorted(nearest.share(CHOSEN_SHARE) + drawn.share(CHOSEN_SHARE))
+        return self._own_first(expired.share(1)) + self._own_first(evicted)
+
+    def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
+        """The replicas of a key are often short together. Each begins with other keys."""
+        view = self._view
+
+        def is_of_another(victim: Victim) -> bool:
+            present = (node for node in view.primaries(victim.key) if node in view.reachable)
+            return next(present, view.me) != view.me
+
+        return sorted({one.key: one for _, one in ranked}.values(), key=is_of_another)
+
+    def _has_copy(self, key: bytes) -> bool:
+        return self._stores.trees.remembers(key)
+
+    async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
+        """Key, instant of death and size of hints with values, and of copies that expire."""
+        hints, expiring = self._stores.hints, self._stores.deleted.expiring
+        for row in hints.oldest():
+            state = hints.get(row.target, row.key) if row.size_bytes > SMALL_BYTES else None
+            if state is not None and (at_ms := death_ms(state)) != 0:
+                yield row.key, at_ms or math.inf, len(state)
+            if state is not None or not row.sequence % _PAGE:
+                await asyncio.sleep(0)
+        for partition in () if only_hints else expiring.partitions():
+            after, more = b"", True
+            while more:
+                entries, after = expiring.page(partition, after, _PAGE)
+                more = after != b""
+                for entry in entries:
+                    yield entry
+                await asyncio.sleep(0)
+
+    async def _copies_to_draw(self) -> AsyncIterator[bytes]:
+        """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
+        book, objects = self._view.properties, self._stores.objects
+        in_use = (*book.in_use().values(), book.of((REDIS_TYPE, b"")))
+        if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
+            return
+        for partition in range(self._view.ring.partitions):
+            after = b""
+            while places := objects.places(partition, after, _PAGE):
+                for place in places:
+                    after = place
+                    if (key := self._key_at(place)) is None:
+                        continue
+                    if self.policy_of(key) is not Eviction.ALLKEYS_RANDOM:
+                        bucket = partition_prefix(partition) + prefixes_of(key)[0]
+                        if len(bucket) < CUT_BYTES:
+                            after = after_prefix(bucket) or place
+                    elif not self._stores.deleted.has(place):
+                        yield key
+                await asyncio.sleep(0)
+
+    def _key_at(self, place: bytes) -> bytes | None:
+        """None if the record is gone or damaged."""
+        try:
+            key = self._stores.objects.key_of(place)
+            return key if key and decode_key(key) else None
+        except (CodecError, Corrupted):
+            return None

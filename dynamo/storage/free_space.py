@@ -1,0 +1,145 @@
+"""Says when the free space of a store is short, and holds writes back while space is being freed.
+
+    short    less is free than `wanted_bytes`: `node/space/reclaiming.py` frees what it may
+    low      less than half of that: writes wait for it, so that they cannot outrun it
+    full     a further key will hardly fit
+
+No write is refused here. It waits for a bounded time, and not at all if nothing can be freed.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dynamo.storage.engine import Engine
+
+WANTED_SHARE: Final = 4
+WANTED_BYTES_MAX: Final = 2 * 2**30
+"""A quarter of the store should be free, up to this. The log needs 1.4 GB."""
+
+WAIT_S_MAX: Final = 1.0
+WAITING_MAX: Final = 10_000
+
+_QUEUED_S: Final = 0.001
+"""A write that has waited is in the engine's queue some turns of the loop later."""
+
+_KEY_BYTES_MAX: Final = 2**16
+"""What the entries of a new key may need besides its state: a page in each table, and copies."""
+
+
+class _Waiting(NamedTuple):
+    size_bytes: int
+    then: Callable[[], None]
+    timer: asyncio.TimerHandle
+
+
+class FreeSpace:
+    """The free space of one store.
+
+    Attributes:
+        is_near: the store may be short before the next `refresh`. Otherwise nothing is measured.
+        demand: set when a write waits.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self.is_near = False
+        self.demand = asyncio.Event()
+        self._engine = engine
+        self._waiting: dict[object, _Waiting] = {}
+        self._waiting_bytes = self._admitted_bytes = 0
+        self._waits_below_bytes = math.inf
+
+    def _measured(self) -> tuple[int, int]:
+        """What is free once the queued writes are stored, and what should be."""
+        held_bytes, room_bytes, _ = self._engine.size
+        wanted_bytes = min((held_bytes + room_bytes) // WANTED_SHARE, WANTED_BYTES_MAX)
+        return max(room_bytes - self._engine.queued_bytes - self._admitted_bytes, 0), wanted_bytes
+
+    def refresh(self) -> None:
+        """Look at the disk, and let go on the writes that fit now."""
+        free_bytes, wanted_bytes = self._measured()
+        self.is_near = free_bytes < 2 * WANTED_BYTES_MAX
+        if free_bytes >= wanted_bytes:
+            self._waits_below_bytes = math.inf
+        for name, waiting in [*self._waiting.items()]:
+            if free_bytes - waiting.size_bytes >= wanted_bytes // 2:
+                free_bytes -= waiting.size_bytes
+                self._end_wait(name)
+
+    def missing_bytes(self, margin: float = 0.0) -> int:
+        """How much has to be freed for the wanted space plus a share of it, and for who waits."""
+        if not self.is_near:
+            return 0
+        free_bytes, wanted_bytes = self._measured()
+        # A value that can never fit must not empty a cache.
+        waiting_bytes = min(self._waiting_bytes, 2 * wanted_bytes)
+        return max(int(wanted_bytes * (1 + margin)) + waiting_bytes - free_bytes, 0)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether space should be freed."""
+        return self.missing_bytes() > 0
+
+    @property
+    def is_low(self) -> bool:
+        """Whether less than half of the wanted space is free."""
+        return self.missing_bytes(-0.5) > 0
+
+    def is_full(self, size_bytes: int) -> bool:
+        """Whether a new key with a state of this size will hardly fit."""
+        if not self.is_near:
+            return False
+        held_bytes, room_bytes, _ = self._engine.size
+        return room_bytes < size_bytes + min(_KEY_BYTES_MAX, held_bytes // 64)
+
+    # -- writes that wait ------------------------------------------------------------------------
+
+    def would_wait(self, size_bytes: int = 0) -> bool:
+        """Whether a write of this size should wait until space was freed."""
+        if not self.is_near or len(self._waiting) >= WAITING_MAX:
+            return False
+        free_bytes, wanted_bytes = self._measured()
+        if free_bytes < wanted_bytes and self._waits_below_bytes == math.inf:
+            self.demand.set()
+        return free_bytes - size_bytes < min(wanted_bytes // 2, self._waits_below_bytes)
+
+    def wait(self, size_bytes: int, until_s: float, then: Callable[[], None]) -> None:
+        """Call `then` once there is space or no hope, and at most halfway to `until_s`."""
+        loop = asyncio.get_running_loop()
+        wait_s = min((until_s - loop.time()) / 2, WAIT_S_MAX)
+        timer = loop.call_later(wait_s, self._end_wait, name := object())
+        self._waiting[name] = _Waiting(size_bytes, then, timer)
+        self._waiting_bytes += size_bytes
+        self.demand.set()
+
+    async def waited(self, size_bytes: int, until_s: float) -> None:
+        """`wait` for a task, if it `would_wait`."""
+        if self.would_wait(size_bytes):
+            ended = asyncio.Event()
+            self.wait(size_bytes, until_s, ended.set)
+            await ended.wait()
+
+    def give_up(self) -> None:
+        """Nothing can be freed now. No write waits until half of what is left is taken too."""
+        free_bytes, wanted_bytes = self._measured()
+        self._waits_below_bytes = -math.inf if 16 * free_bytes < wanted_bytes else free_bytes // 2
+        for name in [*self._waiting]:
+            self._end_wait(name)
+
+    def hope(self) -> None:
+        """Something was freed, so writes wait for more."""
+        self._waits_below_bytes = math.inf
+        self.refresh()
+
+    def _end_wait(self, name: object) -> None:
+        size_bytes, then, timer = self._waiting.pop(name)
+        timer.cancel()
+        self._waiting_bytes -= size_bytes
+        self._admitted_bytes += size_bytes
+        loop = asyncio.get_running_loop()
+        loop.call_soon(then)
+        loop.call_later(_QUEUED_S, self._is_queued, size_bytes)
+
+    def _is_queued(self, size_bytes: int) -> None:
+        self._admitted_bytes -= size_bytes

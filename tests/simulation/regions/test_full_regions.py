@@ -1,0 +1,89 @@
+"""Regions whose disks fill up while their link is cut."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Remove, Touch
+from dynamo.errors import OutOfSpace
+from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.support.world import until
+
+pytestmark = pytest.mark.simulation
+
+ALONE = options_of(nodes=2)
+FULL = ["a write could not be stored"]
+LARGE = b"m" * 1000
+
+
+def disks(globe, *regions):
+    return [one.disk for name in regions for one in globe.worlds[name].machines.values()]
+
+
+def test_two_regions_that_are_full_of_small_expired_keys_collect_them_after_the_heal():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        globe.cut("eu", "us")
+        for disk in disks(globe, "eu", "us"):
+            disk.bytes_max = disk.held_bytes + 4000
+        for at in ("eu1", "us1"):
+            with suppress(OutOfSpace):
+                for number in range(1000):
+                    await globe.put(at, cart(f"{at}:{number}"), "v", ttl_s=1)
+        for disk in disks(globe, "eu", "us"):
+            disk.bytes_max = disk.held_bytes
+        globe.heal("eu", "us")
+        nodes = [node for world in globe.worlds.values() for node in world.running()]
+        await until(
+            lambda: not any(node.stores.deleted.expiring.held for node in nodes),
+            within_s=180,
+            every_s=1,
+        )
+        for at in ("eu1", "us1"):
+            await globe.put(at, cart("new"), "v")
+
+    on_globe(story, ALONE, excused=FULL)
+
+
+def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+        await globe.update("eu1", redis("k"), Add(Kind.SET, (b"removed", LARGE)))
+        await globe.wait("eu", "us")
+        globe.cut("eu", "us")
+        await globe.update(
+            "eu1", redis("k"), Remove(Kind.SET, (b"removed",)), Touch(None, ttl_ms=1000)
+        )
+        await globe.update("us1", redis("k"), Add(Kind.SET, (b"added",)), Touch(None, ttl_ms=10**6))
+        for disk in disks(globe, "eu"):
+            disk.full = True
+        await until(lambda: globe.worlds["eu"].counted()["expired_keys_replaced"], within_s=20)
+        for disk in disks(globe, "eu"):
+            disk.full = False
+        globe.heal("eu", "us")
+        await asyncio.gather(globe.wait("eu", "us"), globe.wait("us", "eu"))
+        for at in ("eu1", "us1"):
+            assert (await globe.content(at, redis("k"))).value == [b"added"]
+
+    on_globe(story, ALONE, excused=FULL)
+
+
+def test_a_key_that_one_region_evicts_goes_in_all():
+    types = {CARTS: {"eviction": "allkeys-random"}}
+
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        await globe.put("us1", cart("k"), LARGE.decode())
+        await globe.wait("us", "eu")
+        disks(globe, "eu")[0].full = True
+        await until(lambda: globe.worlds["eu"].counted()["evicted_keys"], within_s=20)
+        await globe.wait("eu", "us")
+        assert await globe.shown("us1", cart("k")) == set()
+
+    on_globe(story, replace(ALONE, cluster=replace(ALONE.cluster, bucket_types=types)))

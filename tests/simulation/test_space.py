@@ -1,0 +1,334 @@
+"""Disks that fill up: what is freed, what stays, and what a refused write says."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.config import ClusterConfig
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.values import Value
+from dynamo.errors import OutOfSpace
+from dynamo.http.failures import reply_to
+from tests.simulation.support.copies import holders, primaries, wrong_ledgers
+from tests.simulation.support.links import Weather
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.world import Options, until
+
+pytestmark = pytest.mark.simulation
+
+TYPES = {
+    "plain": {"allow_mult": False},
+    "carts": {},
+    "nearest": {"eviction": "volatile-ttl"},
+    "drawn": {"eviction": "allkeys-random", "allow_mult": False},
+    "pairs": {"n_val": 2, "w": 1, "dw": 1},
+}
+THREE = Options(
+    partitions=8,
+    weather=Weather(spike_share=0),
+    cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types=TYPES),
+    settings=replace(Options().settings, replica_timeout_s=1.0),
+)
+NO_REPAIR = replace(
+    THREE,
+    settings=replace(THREE.settings, hinted_handoff=False, anti_entropy=False, read_repair=False),
+)
+DISK_BYTES = 400_000
+BODY = b"v" * 10_000
+TEXT = BODY.decode()
+
+
+def story(options=THREE, level=4):
+    def run(told):
+        async def scenario(world):
+            for machine in world.machines.values():
+                machine.level_max = level
+                machine.disk.bytes_max = DISK_BYTES
+            await world.start_all()
+            await told(world)
+            assert not wrong_ledgers(world)
+
+        in_world(1, options, scenario, excused=["a write could not be stored"])
+
+    return run
+
+
+def key(bucket_type, name="k"):
+    return Key(bucket_type.encode(), b"b", str(name).encode())
+
+
+async def put(world, at, key, body=BODY, **options):
+    asked = RequestOptions(**options)
+    await world.ask(at, lambda api: api.objects.put(key, Value(body=body), None, asked, 5.0))
+
+
+async def touch(world, at, key, **options):
+    return await world.ask(at, lambda api: api.objects.touch(key, RequestOptions(**options), 5.0))
+
+
+async def shown(world, at, key, r=2):
+    view = await world.ask(at, lambda api: api.objects.get(key, RequestOptions(r=r), 5.0))
+    return [value.body for _, value in view.values if value.is_alive(view.now_ms)]
+
+
+async def say(world, node, command):
+    [reply] = await redis(world, node, command)
+    return reply
+
+
+async def only(world, *running):
+    """Let just these nodes run, and know it."""
+    for name in world.names:
+        if name not in running and world.machines[name].serving:
+            world.crash(name)
+    for name in running:
+        if not world.machines[name].serving:
+            await world.start(name)
+    await until(
+        lambda: all(
+            world.machines[name].serving
+            and world.node(name).view.reachable | {name} == {*running}
+            and not world.node(name).time.doubt
+            for name in running
+        ),
+        within_s=30,
+    )
+
+
+def fill(world, *names):
+    """Another program takes the rest of these disks."""
+    for name in names:
+        world.machines[name].disk.bytes_max = world.machines[name].disk.held_bytes
+
+
+async def replaced(world, count=1):
+    await until(lambda: world.counted()["expired_keys_replaced"] >= count, within_s=20)
+
+
+# -- expired keys --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_expired_keys_make_way_while_a_node_is_down(level):
+    @story(level=level)
+    async def _(world):
+        await only(world, "n1", "n2")
+        for number in range(3 * DISK_BYTES // len(BODY)):
+            assert await say(world, "n1", f"SET k{number} {TEXT} PX 500") == "OK"
+            await asyncio.sleep(0.15)
+        await only(world, *world.names)
+        await until(
+            lambda: not any(node.stores.trees.keys() for node in world.running()),
+            within_s=90,
+            every_s=0.5,
+        )
+
+
+def test_nothing_is_replaced_while_there_is_space():
+    @story()
+    async def _(world):
+        await only(world, "n1", "n2")
+        await put(world, "n1", key("plain"), ttl_s=1)
+        await asyncio.sleep(20)
+        assert not world.counted()["expired_keys_replaced"]
+
+
+@pytest.mark.parametrize("is_for_hints", [False, True])
+def test_a_hint_that_must_stay_loses_its_expired_value(is_for_hints):
+    settings = replace(THREE.settings, hints_bytes_max=12_000 if is_for_hints else 2**30)
+
+    @story(replace(THREE, settings=settings))
+    async def _(world):
+        first, second = primaries(world.node("n1"), key("pairs"), 2)
+        [stand_in] = {*world.names} - {first, second}
+        await put(world, first, key("pairs"), b"old", w=2)
+        await only(world, first, stand_in)
+        context = world.node(first).stores.known(encode_key(key("pairs"))).context()
+        asked = RequestOptions(w=2, ttl_s=1)
+        await world.ask(
+            first, lambda api: api.objects.put(key("pairs"), Value(body=BODY), context, asked, 5.0)
+        )
+        if not is_for_hints:
+            fill(world, stand_in)
+        hints = world.node(stand_in).stores.hints
+        await until(lambda: hints.bytes_held < 200, within_s=10)
+        assert hints.hints_held == 1
+        await only(world, stand_in, second)
+        await until(lambda: not hints.hints_held, within_s=20)
+        assert await shown(world, second, key("pairs"), r=1) == []
+
+
+@pytest.mark.parametrize(("absent_is_newer", "left"), [(False, []), (True, [b"absent"])])
+def test_the_tombstone_hides_what_the_expired_value_hid_and_no_more(absent_is_newer, left):
+    @story(NO_REPAIR)
+    async def _(world):
+        for is_absent in (not absent_is_newer, absent_is_newer):
+            await only(world, *(["n3"] if is_absent else ["n1", "n2"]))
+            if is_absent:
+                await put(world, "n3", key("plain"), b"absent", w=1, dw=1)
+            else:
+                await put(world, "n1", key("plain"), ttl_s=1)
+        await only(world, "n1", "n2")
+        fill(world, "n1", "n2")
+        await replaced(world)
+        await only(world, *world.names)
+        assert await shown(world, "n3", key("plain"), r=3) == left
+
+
+def test_a_concurrent_value_of_an_absent_node_survives():
+    @story(NO_REPAIR)
+    async def _(world):
+        await only(world, "n3")
+        await put(world, "n3", key("carts"), b"absent", w=1, dw=1)
+        await only(world, "n1", "n2")
+        await put(world, "n1", key("carts"), ttl_s=1)
+        fill(world, "n1", "n2")
+        await replaced(world)
+        await only(world, *world.names)
+        assert await shown(world, "n1", key("carts"), r=3) == [b"absent"]
+
+
+@pytest.mark.parametrize("is_typed", [False, True])
+def test_an_extension_that_another_replica_has_keeps_the_key(is_typed):
+    @story(NO_REPAIR)
+    async def _(world):
+        await put(world, "n1", key("plain"), ttl_s=15, w=3)
+        await say(world, "n1", f"SET k {TEXT} EX 15")
+        await asyncio.sleep(0.5)
+        await only(world, "n2", "n3")
+        if is_typed:
+            assert await say(world, "n2", "EXPIRE k 1000") == 1
+        else:
+            assert await touch(world, "n2", key("plain"), ttl_s=1000)
+        await only(world, "n1", "n2")
+        world.machines["n1"].disk.full = True
+        await asyncio.sleep(20)
+        assert world.counted()["expired_keys_replaced"] == 1  # the other key
+        assert await say(world, "n1", "GET k") == (TEXT if is_typed else None)
+        assert await shown(world, "n1", key("plain")) == ([] if is_typed else [BODY])
+
+
+def test_an_extension_that_only_an_absent_node_has_is_lost_whole():
+    @story(NO_REPAIR)
+    async def _(world):
+        await put(world, "n1", key("plain"), ttl_s=15, w=3)
+        await only(world, "n3")
+        assert await touch(world, "n3", key("plain"), ttl_s=1000, r=1, w=1, dw=1)
+        await only(world, "n1", "n2")
+        fill(world, "n1", "n2")
+        await replaced(world)
+        await only(world, *world.names)
+        assert [await shown(world, at, key("plain"), r=3) for at in world.names] == [[]] * 3
+
+
+def test_a_full_replica_that_lacks_a_deleted_key_does_not_hold_up_its_collection():
+    @story()
+    async def _(world):
+        await world.all_well()
+        first, second, full = primaries(world.node("n1"), key("plain"))
+        fill(world, full)
+        await put(world, first, key("plain"), b"v", ttl_s=1)
+        await until(lambda: world.node(first).stores.hints.hints_held == 1, within_s=5)
+        for name in (first, second):
+            world.machines[name].disk.full = True
+        await until(lambda: not holders(world, key("plain")), within_s=60, every_s=0.5)
+
+
+# -- refused writes ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_write_that_fails_for_space_says_so_through_every_node(nodes):
+    @story(replace(THREE, nodes=nodes))
+    async def _(world):
+        fill(world, *world.names)
+        for at in world.names:
+            reply = await say(world, at, "SET k v")
+            assert reply.startswith("OOM no free space on n")
+            assert "no effect" not in reply
+            assert "outcome unknown" not in reply
+            with pytest.raises(OutOfSpace) as raised:
+                await put(world, at, key("plain"))
+            answer = reply_to(raised.value, "PUT")
+            assert (answer.status, "Retry-After" in answer.head) == (507, False)
+            assert b"no free space on n" in answer.body
+
+
+def test_a_write_that_one_node_has_stored_is_not_definite_and_names_the_full_one():
+    @story()
+    async def _(world):
+        await only(world, "n1", "n2")
+        fill(world, "n2")
+        reply = await say(world, "n1", "SET k v")
+        assert reply.startswith("OOM no free space on n2:")
+        assert reply.endswith("may still take effect")
+
+
+# -- eviction ------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("running", [("n1", "n2", "n3"), ("n1", "n2")])
+@pytest.mark.parametrize(
+    ("bucket_type", "ttl_s"), [("nearest", 3600), ("drawn", 3600), ("drawn", 0)]
+)
+def test_a_bucket_with_eviction_refuses_no_write_and_spares_the_others(bucket_type, ttl_s, running):
+    @story()
+    async def _(world):
+        kept = [key("plain"), key("carts"), key("nearest", "without a TTL")]
+        for one in kept:
+            await put(world, "n1", one, ttl_s=60 * (one is kept[0]))
+        await only(world, *running)
+        names = range(3 * DISK_BYTES // len(BODY))
+        for start in names[::8]:
+            writes = (
+                put(world, running[n % 2], key(bucket_type, n), ttl_s=ttl_s)
+                for n in names[start : start + 8]
+            )
+            await asyncio.gather(*writes)
+        left = [n for n in names if await shown(world, "n1", key(bucket_type, n))]
+        assert len(left) * len(BODY) > DISK_BYTES / 5
+        assert len(left) + world.counted()["evicted_keys"] in range(len(names), 2 * len(names))
+        assert [await shown(world, "n2", one) for one in kept] == [[BODY]] * 3
+        assert not world.counted()["commits_failed"]
+
+
+def test_the_nearest_expiries_go_first():
+    @story()
+    async def _(world):
+        for number in range(60):
+            await put(world, "n1", key("nearest", number), ttl_s=100 if number % 6 else 1000)
+        for number in range(0, 60, 6):
+            assert await shown(world, "n1", key("nearest", number)) == [BODY]
+        assert world.counted()["evicted_keys"] > 20
+
+
+def test_an_evicted_key_of_a_redis_database_shows_no_older_value_of_an_absent_node():
+    @story(NO_REPAIR)
+    async def _(world):
+        await say(world, "n1", "SET k old")
+        changes = {"eviction": "allkeys-random"}
+        await world.call(
+            "n1", lambda node: node.bucket_properties.change(Bucket(b"redis", b"0"), changes)
+        )
+        await only(world, "n1", "n2")
+        await say(world, "n1", f"SET k {TEXT}")
+        fill(world, "n1")
+        await until(lambda: world.counted()["evicted_keys"] == 1, within_s=5)
+        await only(world, "n2", "n3")
+        assert await say(world, "n3", "GET k") is None
+
+
+def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough():
+    @story()
+    async def _(world):
+        for number in range(200):
+            await put(world, "n1", key("drawn", number), b"v" * 20)
+        for machine in world.machines.values():
+            machine.disk.bytes_max = machine.disk.held_bytes * 5 // 4
+        space = world.node("n1").stores.objects.space
+        await until(lambda: space.is_short, within_s=5)
+        await until(lambda: not space.is_short, within_s=60, every_s=0.5)
+        assert 0 < world.counted()["evicted_keys"] < 100
