@@ -96,9 +96,13 @@ def checked(site: Site) -> Site:
         raise ConfigError(f"{highest} is no port")
     if not site.nodes.keys() <= site.given_out:
         raise ConfigError(f"its nodes are not among the {site.named} that were named")
-    for host in (*(machine.host for machine in site.nodes.values()), *site.balancers):
-        parse_host(host)
-    return site
+    if not is_node_id(site.name):
+        raise ConfigError(f"{site.name!r:.80} is no name for a cluster")
+    nodes = {
+        node: parse_machine(f"{it.host}={it.zone}") if it.zone else Machine(parse_host(it.host))
+        for node, it in site.nodes.items()
+    }
+    return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
 
 
 def founded(name: str, wish: Wish, partitions: int) -> Site:

@@ -209,9 +209,18 @@ def test_a_record_that_no_run_would_write_is_refused(shop):
         ("10.0.0.1", "a b"),
         ("10.0.0.10", "a b"),
         ("8098", "80980"),
+        ('"shop"', '"shop\\u0000"'),
+        ('"zone": ""', '"zone": "a b"'),
     ]:
         (shop / "prepared.json").write_text(record.replace(old, new, 1))
         assert "prepared.json is damaged" in prepare(shop, "10.0.0.4", status=1)
+
+
+def test_an_edited_host_is_known_in_any_spelling(shop):
+    record = shop / "prepared.json"
+    record.write_text(record.read_text().replace('"10.0.0.3"', '"DB3."'))
+    prepare(shop, "db3")
+    assert not (shop / "n4").exists()
 
 
 def test_a_wrong_key_of_the_authority_is_named_and_signs_nothing(shop):
