@@ -39,6 +39,7 @@ _NOT_KEPT: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f\ufeff\ud800-\udfff]")
 _TO_QUOTE: Final = re.compile(f'["\n{SEPARATORS}]')  # a spreadsheet may split at any of them
 _TOTAL: Final = re.compile(r"\s*(grand )?(totals?|sum|summe|gesamt):?\s*", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[\d\W]+")
+_THOUSANDS: Final = re.compile(r"[1-9]\d{0,2}\.\d{3}")
 _ROW_COUNT: Final = re.compile(r"\(\d+ rows?( affected)?\)")
 _ANY: Final[Decoder[object]] = Decoder(object)
 _TEXT: Final[Decoder[object]] = Decoder(str)
@@ -105,7 +106,7 @@ def read_table(
                 if not row[name].strip() or (layout is None and name == names[0]):
                     del row[name]  # an empty column, or the row numbers of pandas and R
             if layout is None:
-                yield number, _record(row)
+                yield number, _record(row, header.dialect.separator)
             elif layout.value is None:
                 yield number, Record(row[key], None, to_json(row).decode(), None, JSON_TYPE)
             else:
@@ -209,8 +210,14 @@ def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[s
     return row
 
 
-def _record(row: dict[str, str]) -> Record:
+def _record(row: dict[str, str], separator: str) -> Record:
     """The inverse of `row_of`."""
+    # Spreadsheets separate by semicolons where a point separates thousands.
+    if separator == ";" and _THOUSANDS.fullmatch(ttl := row.get("ttl_s", "").strip()):
+        raise ValueError(
+            f"ttl_s is {ttl}, whose point may separate thousands: write {ttl.replace('.', '')},"
+            f" or {ttl}0 for the fraction"
+        )
     more = row.pop("more", "")
     try:
         fields = {

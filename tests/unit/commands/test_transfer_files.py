@@ -242,6 +242,7 @@ def test_other_records_are_stored_as_json_and_no_number_is_changed():
         (CSV + 'a,"open\nb,c\n', 5),
         ("key,value,expires_at\na,b,01/02/2030\n", 2),
         ("key,value,ttl_s\na,b,-1\n", 2),
+        ("key;value;ttl_s\na;b;0.125\nc;d;3.600\n", 3),
         ("key,value,siblings\na,1,2\nb,1,\n", 2),
         (JSONL + '{"key":"a"}', 3),
         (JSONL + '{"key":"a","value":"b","ttl":1}', 3),
