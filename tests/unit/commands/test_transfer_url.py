@@ -54,6 +54,7 @@ def test_an_option_without_effect_is_named():
         ("redis://old?ssl_cert_reqs=none", "rediss://"),
         ("redis://old?socket_timeout=nan", "socket_timeout"),
         ("redis://old?db=-1", "db"),
+        ("redis://old?client_name=a+b", "client_name"),
         ("redis://old?password=a&secret", "%26"),
         ("redis://secret:1?secret@old", "%3F"),
         ("redis://:secret", "URL"),

@@ -275,7 +275,7 @@ def import_from(
         migration = Migration(source, sizes, targets, limits, retry_s)
         if migration.check(printable(before.name)) and not skips_unfit:
             raise click.ClickException(
-                "Nothing was imported. To import all else, give --skip-unsupported."
+                "Nothing was imported. To import what can move, give --skip-unsupported."
             )
         if is_dry:
             return

@@ -76,6 +76,12 @@ def _number(text: str) -> int:
     return int(text)
 
 
+def _word(text: str) -> str:
+    if not re.fullmatch("[!-~]+", text):
+        raise ValueError
+    return text
+
+
 def _seconds(text: str) -> float:
     if not 0 < float(text) <= _TIMEOUT_S_MAX:
         raise ValueError
@@ -113,7 +119,7 @@ _OPTIONS: Final = {
     "ssl": _BOOLEAN,
     "skip_verify": _BOOLEAN,
     # redis-py takes the following by these names.
-    "client_name": _Option(),
+    "client_name": _Option(_word, "one word of ASCII"),
     "socket_timeout": _TIMEOUT,
     "socket_connect_timeout": _TIMEOUT,
     "ssl_ca_certs": _FILE,
