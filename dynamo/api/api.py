@@ -108,7 +108,9 @@ class Api:
         )
         self.large_answers = LargeAnswers(self.memory_bytes_max)
         self.operations = Operations(self.objects, self.datatypes, keys, self.admission)
-        self.databases = Databases(node, self.operations, self.answer_memory)
+        # Operations of their own, so that what they read counts as no client's hit or miss.
+        uncounted = Operations(self.objects, self.datatypes, keys, self.admission)
+        self.databases = Databases(node, uncounted, self.answer_memory)
         self.scripts = Scripts(node, self.databases)
         self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None
