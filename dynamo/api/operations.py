@@ -11,7 +11,7 @@ from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Update
+from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Take, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
@@ -26,7 +26,11 @@ Done: TypeAlias = Sequence[Outcome] | DynamoError
 
 
 class Operations:
-    """Runs steps. `memory` is charged with what they find; None if they find nothing."""
+    """Runs steps. `memory` is charged with what they find; None if they find nothing.
+
+    Attributes:
+        hits: operations that showed what a key holds; `misses` found no key.
+    """
 
     def __init__(
         self, objects: Objects, datatypes: Datatypes, keys: Keys, admission: Admission
@@ -35,6 +39,7 @@ class Operations:
         self._datatypes = datatypes
         self._keys = keys
         self._admission = admission
+        self.hits = self.misses = 0
 
     async def run(
         self, steps: Sequence[Step], timeout_s: float, memory: AnswerMemory | None
@@ -51,7 +56,9 @@ class Operations:
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
         return [
-            [one[0]] * len(operations) if is_seen and not isinstance(one, DynamoError) else one
+            self._looked(one, len(operations))
+            if is_seen and not isinstance(one, DynamoError)
+            else one
             for (_, operations), is_seen, one in zip(steps, reads, done, strict=True)
         ]
 
@@ -83,9 +90,18 @@ class Operations:
             job.cancel()
             return OutcomeUnknown("nobody waits for it")
         try:
-            return job.result()
+            outcomes = job.result()
         except DynamoError as error:
             return error.with_traceback(None)  # whose frames hold the value
+        return self._looked(outcomes, 1) if type(outcomes[0]) is Seen else outcomes
+
+    def _looked(self, outcomes: Sequence[Outcome], times: int) -> Sequence[Outcome]:
+        """The outcomes of a step that one read has answered, which other steps may share."""
+        if outcomes[0].found is None:
+            self.misses += times
+        else:
+            self.hits += times
+        return outcomes if times == 1 else [outcomes[0]] * times
 
     def _work(
         self,
@@ -97,7 +113,7 @@ class Operations:
         if is_read(operations):
             return self._objects.read(key, NO_OPTIONS, timeout_s, partial(self._seen, memory))
         job = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
-        return job.showing(partial(_results, memory))
+        return job.showing(partial(self._results, operations, memory))
 
     def _seen(self, memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
         content = self._objects.content_in(job)
@@ -105,15 +121,20 @@ class Operations:
             memory.add(job.size_bytes if content.kind is Kind.STRING else _size_bytes(content))
         return (Seen(content),)
 
-
-def _results(memory: AnswerMemory | None, job: Job[Any]) -> Sequence[Outcome]:
-    for result in job.results:
-        if result.packed and memory is not None:
-            try:
-                memory.add(len(result.packed))
-            except DynamoError as error:
-                raise OutcomeUnknown(f"the update was stored, but {error}") from error
-    return job.results
+    def _results(
+        self, operations: Sequence[Operation], memory: AnswerMemory | None, job: Job[Any]
+    ) -> Sequence[Outcome]:
+        for operation, result in zip(operations, job.results, strict=False):
+            if operation is LOOK or getattr(operation, "returns_old", type(operation) is Take):
+                is_hit = bool(result.packed or result.refusal)
+                self.hits += is_hit
+                self.misses += not is_hit
+            if result.packed and memory is not None:
+                try:
+                    memory.add(len(result.packed))
+                except DynamoError as error:
+                    raise OutcomeUnknown(f"the update was stored, but {error}") from error
+        return job.results
 
 
 def is_read(operations: Sequence[Operation]) -> bool:

@@ -59,9 +59,6 @@ def _jobs(plan: Plan) -> list[Step]:
 
 def reply_of(client: Client, plan: Plan, jobs: Sequence[Step], done: Sequence[Done]) -> Reply:
     """The reply to a plan whose jobs have ended so."""
-    for (_, operations), outcomes in zip(jobs, done, strict=True):
-        if not isinstance(outcomes, DynamoError):
-            client.totals.activity.count_lookups(operations, outcomes)
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := failure_of(jobs, done)) is not None:

@@ -135,11 +135,10 @@ class Session:
         if job is None:
             return None
         plan, done = self._batch[0], self._operations.end(job)
-        ((key, operation),) = plan.steps
         if isinstance(done, DynamoError):
+            ((key, operation),) = plan.steps
             reply = plans.reply_of(client, plan, [(key, [operation])], [done])
         else:
-            self._activity.count_lookups((operation,), done)
             reply = plan.render(done)
         if client.is_leaving or not may_send or (data := short(reply, client.protocol)) is None:
             self._replies = [reply]
@@ -177,7 +176,7 @@ class Session:
         client, calls = self._client, self._calls
         if calls:
             took_s = self._stopwatch_s() - self._began_s
-            if self._activity.count(calls, took_s):
+            if self._activity.count(calls, took_s, self._began_s + took_s):
                 slowlog.add(client, calls, took_s)
             calls.clear()
         self._batch.clear()

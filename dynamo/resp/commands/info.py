@@ -97,8 +97,8 @@ def _stats(client: Client) -> _Fields:
         "rejected_connections": totals.rejected,
         "expired_keys": expired,
         "evicted_keys": evicted,
-        "keyspace_hits": totals.activity.hits,
-        "keyspace_misses": totals.activity.misses,
+        "keyspace_hits": client.api.operations.hits,
+        "keyspace_misses": client.api.operations.misses,
     }
 
 

@@ -21,6 +21,7 @@ def _nothing_is_cached(monkeypatch):
 @pytest.fixture
 def _all_is_slow(monkeypatch):
     monkeypatch.setattr(activity, "SLOW_S", 0)
+    monkeypatch.setattr(activity, "SLOW_PER_S_MAX", 10**6)
 
 
 async def info(talk, *sections):
@@ -89,6 +90,7 @@ async def test_info_counts_hits_and_misses_as_redis_does():
             await at.talk.ask(*words)
         await at.talk.pipeline(*reads, ("MGET", "a", "a", "no"), ("GETDEL", "no"))
         await at.talk.pipeline(("MULTI",), ("INCR", "n"), ("GET", "n"), ("EXEC",))
+        await at.talk.pipeline(("EVALSHA", "0" * 40, 0), ("RENAME", "n", "m"))
         found = await info(at.talk, "stats")
         assert (found["keyspace_hits"], found["keyspace_misses"]) == (3 + 3 + 2 + 1, 2 + 2 + 1 + 1)
 
@@ -185,6 +187,15 @@ async def test_the_slow_log_is_bounded_and_can_be_reset():
         assert (await at.talk.ask("SLOWLOG", "GET", -2)).code == "ERR"
         in_order = ("SLOWLOG", "LEN"), ("SLOWLOG", "RESET"), ("SLOWLOG", "GET")
         assert await at.talk.pipeline(*in_order) == [128, "OK", []]
+
+
+async def test_under_overload_only_some_slow_commands_are_kept(monkeypatch):
+    monkeypatch.setattr(activity, "SLOW_S", 0)
+    async with door() as at:
+        at.api.stopwatch_s = lambda: 0.0
+        async with at.another() as talk:
+            await talk.pipeline(*[("PING",)] * 1000)
+        assert 128 <= at.server.totals.activity.slow_total < 128 + 64
 
 
 async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
