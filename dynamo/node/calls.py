@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Protocol
+from copy import copy
+from typing import Protocol, TypeVar
 
 from dynamo.core.codec import decode_clock
 from dynamo.core.ids import NodeId
@@ -19,6 +20,8 @@ from dynamo.storage.engine import OnCommit
 
 DONE = Done()
 
+_T = TypeVar("_T")
+
 
 class Send(Protocol):
     """Sends a request to a node, also to this one. `on_reply` gets its reply or an error, once."""
@@ -26,6 +29,17 @@ class Send(Protocol):
     def __call__(
         self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R], /
     ) -> None: ...
+
+
+def checked(outcome: _T | DynamoError) -> _T:
+    """Return an outcome, or raise a copy of it if it is an error.
+
+    An error that is raised from a variable or a future is in a reference cycle with the frames of
+    its traceback. That would keep their requests and states until the next garbage collection.
+    """
+    if isinstance(outcome, DynamoError):
+        raise copy(outcome)
+    return outcome
 
 
 async def call(send: Send, node: NodeId, request: Request[R], timeout_s: float) -> R:
@@ -41,10 +55,7 @@ async def call(send: Send, node: NodeId, request: Request[R], timeout_s: float) 
             answered.set_result(reply)
 
     send(node, request, timeout_s, on_reply)
-    reply = await answered
-    if isinstance(reply, DynamoError):
-        raise reply
-    return reply
+    return checked(await answered)
 
 
 async def committed(begin: Callable[[OnCommit], None]) -> None:
@@ -53,18 +64,14 @@ async def committed(begin: Callable[[OnCommit], None]) -> None:
     Raises:
         StorageError: the commit failed.
     """
-    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    ended: asyncio.Future[StorageError | None] = asyncio.get_running_loop().create_future()
 
     def on_commit(error: StorageError | None) -> None:
-        if ended.done():
-            return  # the caller was cancelled
-        if error is None:
-            ended.set_result(None)
-        else:
-            ended.set_exception(error)
+        if not ended.done():  # otherwise the caller was cancelled
+            ended.set_result(error)
 
     begin(on_commit)
-    await ended
+    checked(await ended)
 
 
 def held_clock(data: bytes) -> Clock:

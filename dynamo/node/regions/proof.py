@@ -30,6 +30,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.facts import are_inner
 from dynamo.errors import DynamoError, NotReady, ProtocolError
+from dynamo.node.calls import checked
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tombstones.questions import Ripe
@@ -51,9 +52,9 @@ async def _of_each(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T
     answers = {}
     outcomes = await asyncio.gather(*asked.values(), return_exceptions=True)
     for region, outcome in zip(asked, outcomes, strict=True):
-        if isinstance(outcome, BaseException):
+        if isinstance(outcome, BaseException) and not isinstance(outcome, DynamoError):
             raise outcome
-        answers[region] = outcome
+        answers[region] = checked(outcome)
     return answers
 
 

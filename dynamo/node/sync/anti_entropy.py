@@ -25,7 +25,7 @@ from dynamo.errors import (
     PeerError,
     StorageError,
 )
-from dynamo.node.calls import Send, call, give, held_clock
+from dynamo.node.calls import Send, call, checked, give, held_clock
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
@@ -217,7 +217,7 @@ class AntiEntropy(Part):
             )
             for outcome in outcomes:
                 if isinstance(outcome, PeerError | Overloaded):
-                    raise outcome
+                    checked(outcome)
                 if isinstance(outcome, DynamoError):
                     self._counters.exchange_keys_failed += 1
                     _log_failure(peer, outcome)

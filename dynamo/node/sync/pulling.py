@@ -14,7 +14,7 @@ from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, ProtocolError
-from dynamo.node.calls import Send
+from dynamo.node.calls import Send, checked
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.base import R, Request
@@ -138,10 +138,7 @@ class Pulling(Part):
                 end(error)
 
         self._send(peer, request, self._call_timeout_s, on_reply)
-        outcome = await ended
-        if isinstance(outcome, DynamoError):
-            raise outcome
-        return outcome
+        return checked(await ended)
 
 
 def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:
