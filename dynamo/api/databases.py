@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
+from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
 from dynamo.core.ids import Bucket, Key, encode_bucket
@@ -138,6 +139,11 @@ class Databases:
             self.require_usable()
             counts = await self._counts.get()
         self.counts = counts
+
+    def eviction(self, database: Bucket) -> Eviction:
+        """Which of its keys may be evicted; none while it cannot be used."""
+        properties = self._node.properties.of(database)
+        return properties.eviction if properties else Eviction.NONE
 
     def removed(self) -> tuple[int, int]:
         """How many keys of any bucket this node has collected after their expiry, and evicted."""

@@ -17,7 +17,7 @@ from dynamo.api.keys import Job
 from dynamo.core.commands.command import Plan, Words, ready
 from dynamo.core.commands.replies import OK, Failure, Reply, Status, short, unsupported
 from dynamo.core.datatypes.operations import Outcome
-from dynamo.core.users.permissions import Permission
+from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, NotReady, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
 from dynamo.resp.activity import Call
@@ -259,7 +259,9 @@ class Session:
             client.api.databases.require_usable()
         check = None
         if self._checks_logins:
-            scope = _ALL_DATABASES if command.is_for_all else client.database
+            scope: Scope = client.database
+            if command.is_for_all:
+                scope = ANY if OF_CLUSTER.issuperset(needs) else _ALL_DATABASES
             check = self._logins.check(client.credentials, client.origin, needs, scope, keys=0)
         return check if command.waits_for is None else command.waits_for(client, words, check)
 

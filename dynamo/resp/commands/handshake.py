@@ -23,7 +23,6 @@ _SETTINGS: Final = {
     b"appendonly": b"yes",
     b"databases": b"%d" % len(DATABASES),
     b"maxmemory": b"0",
-    b"maxmemory-policy": b"noeviction",
     b"save": b"",
     b"slowlog-log-slower-than": b"%d" % (activity.SLOW_S * 1e6),
     b"slowlog-max-len": b"%d" % activity.SLOW_COMMANDS_MAX,
@@ -126,8 +125,10 @@ def config_get(client: Client, words: Words) -> Plan:
     if len(words) > 2 + 16:
         raise unsupported("CONFIG GET takes at most 16 patterns")
     patterns = [Pattern(word.lower(), client.pace) for word in words[2:]]
-    found = (name for pattern in patterns for name in pattern.select(_SETTINGS))
-    return Plan((), lambda _: {name: _SETTINGS[name] for name in found})
+    policy = client.api.databases.eviction(client.database)
+    settings = _SETTINGS | {b"maxmemory-policy": policy.encode()}
+    found = (name for pattern in patterns for name in pattern.select(settings))
+    return Plan((), lambda _: {name: settings[name] for name in found})
 
 
 def set_name(client: Client, words: Words) -> Plan:

@@ -82,7 +82,7 @@ def _memory(client: Client) -> _Fields:
         "used_memory_human": f"{memory_bytes / 2**20:.2f}M",
         "used_memory_rss": memory_bytes,
         "maxmemory": 0,
-        "maxmemory_policy": "noeviction",
+        "maxmemory_policy": client.api.databases.eviction(client.database),
     }
 
 

@@ -3,6 +3,7 @@
 import pytest
 from redis._parsers.helpers import parse_client_info, parse_info
 
+from dynamo.core.ids import Bucket
 from dynamo.core.users.permissions import Permission
 from dynamo.node.reports import keyspace
 from dynamo.resp import activity
@@ -111,6 +112,21 @@ async def test_info_counts_calls_bytes_refused_connections_and_removed_keys():
         assert (found["cmdstat_get"]["calls"], found["rejected_connections"]) == (2, 1)
         assert (found["expired_keys"], found["evicted_keys"]) == (3, 5)
         assert "cmdstat_get" not in await info(at.talk)
+
+
+async def test_the_eviction_policy_is_that_of_the_selected_database():
+    async with door() as at:
+        assert not await at.api.buckets.change(Bucket(b"redis", b"1"), {"eviction": "volatile-ttl"})
+        for number, policy in enumerate(("noeviction", "volatile-ttl")):
+            await at.talk.ask("SELECT", number)
+            assert (await info(at.talk, "memory"))["maxmemory_policy"] == policy
+            assert (await at.talk.ask("CONFIG", "GET", "maxmemory-policy"))[1] == policy.encode()
+
+
+async def test_a_refusal_names_the_scope_on_which_the_grant_can_be_given():
+    async with door(logins="required") as at:
+        await at.talk.ask("AUTH", *await user(at, "web"))
+        assert (await at.talk.ask("SLOWLOG", "LEN")).endswith("'dynamo.observe' on any")
 
 
 async def test_client_list_describes_each_connection_while_it_is_open():
