@@ -3,6 +3,7 @@
 server.py, connection.py   sockets, and the memory of what waits
 failover.py                moves clients to other nodes, as a Sentinel does
 session.py                 one client's commands: logins, pipelines, MULTI
+transaction.py             what a MULTI has queued
 activity.py                counts and times commands, and keeps the slow ones
 commands/                  the table of all commands; those on keys are in `core/commands/`
 parser.py, output.py       the bytes

@@ -9,7 +9,6 @@ keys, and if such a command must be refused for load anyway, the connection ends
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
 from dynamo.api.databases import DATABASES
@@ -25,6 +24,7 @@ from dynamo.resp.commands import slowlog, subscriptions
 from dynamo.resp.commands.command import TIMEOUT_S, Client
 from dynamo.resp.commands.table import Command, find
 from dynamo.resp.parser import Limits, Malformed, Parser
+from dynamo.resp.transaction import Transaction
 
 BATCH_MAX: Final = 64
 """Commands of a pipeline that are run together."""
@@ -45,17 +45,6 @@ _QUEUED: Final = Status(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
 
-@dataclass(slots=True)
-class _Transaction:
-    """The commands since a MULTI."""
-
-    queued: list[tuple[Command, Words]] = field(default_factory=list)
-    needs: set[Permission] = field(default_factory=set)
-    words: int = 0
-    size_bytes: int = 0
-    is_aborted: bool = False
-
-
 class Session:
     """Answers what a client sends.
 
@@ -73,7 +62,7 @@ class Session:
         self._parser = Parser()
         self.feed = self._parser.feed
         self._limits = Limits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
-        self._transaction: _Transaction | None = None
+        self._transaction: Transaction | None = None
         self._put_back: Words | None = None  # has to wait for the batch before it
         self._operations = client.api.operations
         self._batch: list[Plan] = []
@@ -289,7 +278,7 @@ class Session:
             case "quit":
                 self._client.is_leaving = True
             case "multi" if transaction is None:
-                self._transaction = _Transaction()
+                self._transaction = Transaction()
             case "multi":
                 return ready(Failure("ERR MULTI calls can not be nested"))
             case "exec" if len(words) > 1:
@@ -301,45 +290,25 @@ class Session:
                 self._transaction = None
             case "exec":
                 self._transaction = None
-                return self._execution(transaction)
+                self._batch_bytes += transaction.size_bytes
+                return transaction.plan(self._client)
             case _:
                 self._queue(transaction, command, words)
                 return ready(_QUEUED)
         return ready(OK)
 
-    def _queue(self, transaction: _Transaction, command: Command, words: Words) -> None:
+    def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
         if command.plan is None:
             raise unsupported(
                 f"{command.name.upper()} is not supported inside MULTI; send it alone"
             )
-        if transaction.is_aborted:
-            return
-        transaction.words += len(words)
-        transaction.size_bytes += self._parser.command_bytes
-        self._batch_bytes -= self._parser.command_bytes
-        if transaction.words > WORDS_MAX or transaction.size_bytes > self._limits.bytes_max:
-            raise unsupported(
-                f"a MULTI has at most {WORDS_MAX} words and {self._limits.bytes_max} bytes"
-            )
-        transaction.queued.append((command, words))
-        transaction.needs.update(command.needs_for(words))
+        if not transaction.is_aborted:
+            self._batch_bytes -= self._parser.command_bytes
+            transaction.add(command, words, self._parser.command_bytes, self._limits)
 
     def _abort(self, failed: Command | None) -> None:
         """After an error inside a MULTI, its EXEC runs nothing. A refused EXEC ends it too."""
         if failed is not None and failed.name in ("exec", "discard"):
             self._transaction = None
         elif self._transaction is not None:
-            self._transaction = _Transaction(is_aborted=True)
-
-    def _execution(self, transaction: _Transaction) -> Plan:
-        if transaction.is_aborted:
-            raise Failure("EXECABORT Transaction discarded because of previous errors.")
-        self._batch_bytes += transaction.size_bytes
-        all_plans = []
-        for command, words in transaction.queued:
-            assert command.plan is not None, "others are not queued"
-            try:
-                all_plans.append(command.plan(self._client, words))
-            except (Failure, DynamoError) as error:
-                all_plans.append(ready(plans.failure(self._client, error)))
-        return plans.joined(all_plans)
+            self._transaction = Transaction(is_aborted=True)

@@ -1,0 +1,47 @@
+"""The commands between a MULTI and its EXEC."""
+
+from dataclasses import dataclass, field
+
+from dynamo.core.commands.command import Plan, Words, ready
+from dynamo.core.commands.replies import Failure, unsupported
+from dynamo.core.users.permissions import Permission
+from dynamo.errors import DynamoError
+from dynamo.resp import plans
+from dynamo.resp.commands.command import Client
+from dynamo.resp.commands.table import Command
+from dynamo.resp.parser import Limits
+
+
+@dataclass(slots=True)
+class Transaction:
+    """What a client has queued, and the permissions that this needs."""
+
+    queued: list[tuple[Command, Words]] = field(default_factory=list)
+    needs: set[Permission] = field(default_factory=set)
+    words: int = 0
+    size_bytes: int = 0
+    is_aborted: bool = False
+
+    def add(self, command: Command, words: Words, size_bytes: int, limits: Limits) -> None:
+        """Queue a command. Raises a `Failure` if all together exceed the limits of one."""
+        self.words += len(words)
+        self.size_bytes += size_bytes
+        if self.words > limits.words_max or self.size_bytes > limits.bytes_max:
+            raise unsupported(
+                f"a MULTI has at most {limits.words_max} words and {limits.bytes_max} bytes"
+            )
+        self.queued.append((command, words))
+        self.needs.update(command.needs_for(words))
+
+    def plan(self, client: Client) -> Plan:
+        """The plan of its EXEC. Raises a `Failure` if it is aborted."""
+        if self.is_aborted:
+            raise Failure("EXECABORT Transaction discarded because of previous errors.")
+        all_plans = []
+        for command, words in self.queued:
+            assert command.plan is not None, "others are not queued"
+            try:
+                all_plans.append(command.plan(client, words))
+            except (Failure, DynamoError) as error:
+                all_plans.append(ready(plans.failure(client, error)))
+        return plans.joined(all_plans)
