@@ -1,12 +1,15 @@
 """One Lua runtime, which runs scripts one after the other. `sandbox.lua` argues why that is safe.
 
-A new runtime costs as much as two writes, so it is kept until it holds much memory.
+A new runtime costs as much as several writes, so it is kept until it holds much memory.
 """
 
+import gc
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import cache
 from importlib.resources import files
+from time import thread_time
 from typing import Any, Final
 
 from lupa import lua51
@@ -25,15 +28,30 @@ from dynamo.core.datatypes.operations import Script
 from dynamo.core.steps import Steps
 
 BYTES_MAX: Final = 4 * 2**20
-"""For what a script holds when it calls a command, and for the reply of each."""
+"""A script can count on so much memory. Its arguments and each reply have at most so much."""
 
-_ALLOCATED_BYTES_MAX: Final = 4 * BYTES_MAX
 _KEPT_BYTES_MAX: Final = BYTES_MAX // 2
-_ELEMENT_BYTES: Final = 64  # in Lua, besides those of a string
-_COPIED_BYTES_PER_STEP: Final = 128
-_NEW_RUNTIME_STEPS: Final = 1000
+_HEAP_BYTES_MAX: Final = 3 * BYTES_MAX
+"""A script's values, Lua's buffer for joining them, and what is kept of earlier scripts."""
 
-_TOO_LARGE: Final = f"UNSUPPORTED a script has {BYTES_MAX} bytes for its values and its reply"
+_ALLOCATED_BYTES_MAX: Final = 2 * _HEAP_BYTES_MAX + 2 * BYTES_MAX
+"""Garbage is collected when the heap has doubled, and one instruction comes before that."""
+
+_ELEMENT_BYTES: Final = 40  # in Lua, besides those of a string
+_ELEMENTS_AT_ONCE: Final = 64
+"""Lua 5.1 hashes only some bytes of a long string, so similar ones enter it in quadratic time."""
+
+_SCRIPT_STEPS: Final = 10
+_NEW_RUNTIME_STEPS: Final = 2000
+_ROUNDED_STEPS: Final = 10_000
+_STEPS_PER_S: Final = 1_000_000
+
+_LIBRARIES: Final = "bit checks cjson cmsgpack patterns redis replies standard"
+
+_TOO_LARGE: Final = (
+    f"UNSUPPORTED the script needs too much memory, and had no effect; it has {BYTES_MAX} bytes for"
+    " its values and its reply"
+)
 
 _NO_CODE: Final = re.compile(
     rb"""(?:--)?\[(=*+)\[.*?\]\1\]|--[^\r\n]*|"(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'""", re.DOTALL
@@ -43,7 +61,10 @@ _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,
 
 
 class Sandbox:
-    """An `Interpreter`.
+    """An `Interpreter`. One CPU clock covers all work for a script, in Lua and in Python.
+
+    Time becomes steps in whole hundredths of a second, so that usual scripts take the same steps
+    on every machine, and simulations repeat.
 
     Attributes:
         uncounted_s: CPU time of earlier scripts that no steps cover yet; less than 10 ms.
@@ -55,55 +76,78 @@ class Sandbox:
         self._compile: Any = None
         self._run: Any = None
         self._compiled: set[bytes] = set()
-        self._running: tuple[Call, Steps] | None = None
+        self._call: Call | None = None
+        self._due_s = 0.0
         self._given_bytes = 0
         self._bug: Exception | None = None
 
     def compile(self, source: bytes, work: Steps) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
-        if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
-            self._renew()
-            work.steps += _NEW_RUNTIME_STEPS
-        if source in self._compiled:
-            return
-        if source.startswith((b"\x1b", b"#!")):
-            raise unsupported("a script is Lua's source, with no #! line and no bytecode")
-        steps, failure = self._compile(source)
-        work.steps += steps
-        if failure is not None:
-            raise Failure(f"{NOT_COMPILED}: {_text(failure)}")
-        if b"..." in source and _MANY_PARAMETERS.search(_NO_CODE.sub(b" ", source)):
-            raise unsupported("a function with ... has at most 3 other parameters")
-        self._compiled.add(source)
+        with self._timed(work):
+            self._require_compiled(source)
 
     def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
         """See `Interpreter`."""
-        if work.steps >= STEPS_MAX:
-            raise Failure(TOO_LONG)
-        self.compile(script.source, work)
-        words = script.keys + script.arguments
-        size_bytes = sum(map(len, words)) + _ELEMENT_BYTES * len(words)
-        if size_bytes > BYTES_MAX:
-            raise Failure(_TOO_LARGE)
-        work.steps += size_bytes // _COPIED_BYTES_PER_STEP
-        keys, arguments = map(self._runtime.table_from, (script.keys, script.arguments))
-        before, left, self._running = work.steps, STEPS_MAX - work.steps, (call, work)
-        try:
-            steps, failure, reply, self.uncounted_s = self._run(
-                script.source, keys, arguments, script.protocol, seed, left, self.uncounted_s
-            )
-        except lua51.LuaError:  # it has no memory left to handle its error
-            steps, failure, reply = STEPS_MAX, _TOO_LARGE.encode(), None
-            self._runtime = None
-        self._running, work.steps = None, before + steps
-        bug, self._bug = self._bug, None
+        with self._timed(work):
+            self._require_compiled(script.source)
+            self._given_bytes = 0
+            keys, arguments = self._table(script.keys), self._table(script.arguments)
+            left_s, self._call = self._left_s(), call
+            try:
+                failure, reply = self._run(
+                    script.source, keys, arguments, script.protocol, seed, left_s
+                )
+            except lua51.LuaError:  # it has no memory left to handle its error
+                failure, reply, self._runtime = _TOO_LARGE.encode(), None, None
+        self._call, bug, self._bug = None, self._bug, None
         if bug is not None:
             raise bug
         if failure is None:
             return bytes(reply)
-        line = reply or ("?" if b"\n" in script.source else 1)  # a tail call leaves no line
-        where = f" script: {sha_of(script.source).decode()}, on @user_script:{line}."
-        raise Failure(_text(failure) + ("" if reply is None else where))
+        if reply is None:
+            raise Failure(_text(failure))
+        where = f"on @user_script:{_text(reply) if isinstance(reply, bytes) else reply}."
+        raise Failure(f"{_text(failure)} script: {sha_of(script.source).decode()}, {where}")
+
+    @contextmanager
+    def _timed(self, work: Steps) -> Iterator[None]:
+        """Python's collector waits meanwhile, since its pause would count against the script."""
+        if work.steps >= STEPS_MAX:
+            raise Failure(TOO_LONG)
+        if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
+            self._renew()
+            work.steps += _NEW_RUNTIME_STEPS
+        collects, began_s = gc.isenabled(), thread_time()
+        self._due_s = began_s + (STEPS_MAX - work.steps) / _STEPS_PER_S
+        gc.disable()
+        try:
+            yield
+        finally:
+            ended_s = thread_time()
+            if collects:
+                gc.enable()
+            spent = int((ended_s - began_s + self.uncounted_s) * _STEPS_PER_S)
+            steps = max(spent - spent % _ROUNDED_STEPS, _SCRIPT_STEPS)
+            if ended_s >= self._due_s:
+                steps = max(steps, STEPS_MAX - work.steps)
+            work.steps += steps
+            self.uncounted_s = max(spent - steps, 0) / _STEPS_PER_S
+
+    def _left_s(self) -> float:
+        if (left_s := self._due_s - thread_time()) <= 0:
+            raise Failure(TOO_LONG)
+        return left_s
+
+    def _require_compiled(self, source: bytes) -> None:
+        if source in self._compiled:
+            return
+        if source.startswith((b"\x1b", b"#!")):
+            raise unsupported("a script is Lua's source, with no #! line and no bytecode")
+        if (failure := self._compile(source)) is not None:
+            raise Failure(f"{NOT_COMPILED}: {_text(failure)}")
+        if b"..." in source and _MANY_PARAMETERS.search(_NO_CODE.sub(b" ", source)):
+            raise unsupported("a function with ... has at most 3 other parameters")
+        self._compiled.add(source)
 
     def _renew(self) -> None:
         self._runtime = runtime = lua51.LuaRuntime(
@@ -113,38 +157,42 @@ class Sandbox:
             unpack_returned_tuples=True,
             max_memory=_ALLOCATED_BYTES_MAX,
         )
-        cjson = runtime.compile(_source("cjson.lua"), name="=cjson")
-        sandbox = runtime.compile(_source("sandbox.lua"), name="=sandbox")
-        texts = TOO_LONG.encode(), _TOO_LARGE.encode()
-        self._compile, self._run = sandbox(self._answer, cjson, BYTES_MAX, *texts)
+        sandbox, chunks = runtime.compile(_source("sandbox"), name="=library"), runtime.table()
+        for name in _LIBRARIES.split():
+            chunks[name.encode()] = runtime.compile(_source(name), name="=library")
+        limits = BYTES_MAX, _HEAP_BYTES_MAX, _TOO_LARGE.encode()
+        self._compile, self._run = sandbox(self._answer, chunks, *limits)
         self._compiled.clear()
 
-    def _answer(self, question: bytes, *words: bytes) -> tuple[object, int, bytes | None]:
-        """A value for the script, the steps that it took, and a reason to end the script.
+    def _answer(self, question: bytes, *words: bytes) -> tuple[object, bytes | None]:
+        """A value for the script, and a reason to end the script.
 
         It raises nothing, since the script would get the exception as an object of Python.
         """
-        assert self._running is not None
-        call, work = self._running
-        before, value, refusal = work.steps, None, None
-        try:
-            work.steps += sum(map(len, words)) // _COPIED_BYTES_PER_STEP
-            value = self._to_lua(call(words) if question == b"call" else sha_of(words[0]), work)
-        except Failure as failure:
-            refusal = _bytes(failure)
-        except Exception as bug:
-            self._bug, refusal = bug, b"ERR"
-        return value, work.steps - before, refusal
-
-    def _to_lua(self, reply: Reply, work: Steps) -> object:
-        """A reply as Redis gives it to a script."""
         self._given_bytes = 0
         try:
-            return self._converted(reply)
-        finally:
-            work.steps += min(self._given_bytes, BYTES_MAX) // _COPIED_BYTES_PER_STEP
+            assert self._call is not None
+            left_s = self._left_s()
+            if question == b"left_s":
+                return left_s, None
+            reply = self._call(words) if question == b"call" else sha_of(words[0])
+            return self._converted(reply), None
+        except Failure as failure:
+            return None, _bytes(failure)
+        except Exception as bug:
+            self._bug = bug
+            return None, b"ERR"
+
+    def _table(self, elements: Sequence[Reply]) -> object:
+        table = self._runtime.table_from([*map(self._converted, elements[:_ELEMENTS_AT_ONCE])])
+        for at in range(_ELEMENTS_AT_ONCE, len(elements)):
+            if at % _ELEMENTS_AT_ONCE == 0:
+                self._left_s()
+            table[at + 1] = self._converted(elements[at])
+        return table
 
     def _converted(self, reply: Reply) -> object:
+        """A reply as Redis gives it to a script."""
         self._given_bytes += _ELEMENT_BYTES + (len(reply) if type(reply) is bytes else 0)
         if self._given_bytes > BYTES_MAX:
             raise Failure(_TOO_LARGE)
@@ -161,7 +209,7 @@ class Sandbox:
             case Failure():
                 return table({b"err": _bytes(reply)})
             case float():
-                return self._converted(float_text(reply))
+                return float_text(reply)
             case Scored(pairs):
                 reply = [one for pair in pairs for one in pair]
             case Members(members):
@@ -169,7 +217,7 @@ class Sandbox:
             case Mapping():
                 reply = [one for pair in reply.items() for one in pair]
         assert isinstance(reply, Sequence), "the commands on keys have no other replies"
-        return table(list(map(self._converted, reply)))
+        return self._table(reply)
 
 
 def _text(failure: bytes) -> str:
@@ -182,4 +230,4 @@ def _bytes(failure: Failure) -> bytes:
 
 @cache
 def _source(name: str) -> bytes:
-    return files("dynamo.lua").joinpath(name).read_bytes()
+    return files("dynamo.lua").joinpath(f"{name}.lua").read_bytes()

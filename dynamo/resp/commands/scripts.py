@@ -33,6 +33,8 @@ def evaluate(client: Client, words: Words) -> Plan:
         raise unsupported(
             "a script can have only one key, since keys are on different nodes; use one hash"
         )
+    if keys and not keys[0]:
+        raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")
     granted = client.api.logins.granted(client.credentials, _OF_COMMANDS, client.database)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
 

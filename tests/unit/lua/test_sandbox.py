@@ -1,15 +1,18 @@
 """No script crashes, stalls or leaves its sandbox, and none is seen by the next."""
 
 import gc
+import threading
 import time
 
 import pytest
+from lupa import lua51
 
 from dynamo.core.commands.replies import Failure
 from dynamo.core.commands.scripts import STEPS_MAX
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.steps import Steps
 from dynamo.lua.sandbox import BYTES_MAX, Sandbox
+from dynamo.resp.commands.handshake import REDIS_VERSION
 
 SANDBOX = Sandbox()  # one for all tests, as a node has one for all users
 LONG = "local s = string.rep('%s', 1.5e6) "
@@ -39,6 +42,14 @@ def run(source, call=lambda words: list(words), work=None):
         LONG % "1" + "while true do local n = s + 1 end",
         LONG % "\\0" + "local t = {} for i = 1, 999 do t[i] = s end table.sort(t)",
         LONG % "a" + "return s:find(s:sub(1e6) .. 'b', 1, true)",
+        LONG % "a" + "return s:find('.-.-.-b')",
+        LONG % "a" + "return s:find('[' .. ('b'):rep(1e6) .. ']*c')",
+        LONG % "a" + "return pcall(string.gsub, s, '', s:sub(1, 1))",
+        LONG % "(" + "return s:match('%b()')",
+        LONG % "1" + "return cjson.decode(s .. ('x'):rep(1e5))",
+        LONG % "\\1" + "while true do cjson.encode(s:sub(1e6)) end",
+        "while true do collectgarbage() end",
+        "local t = {} for i = 1, 16 do t = {t, t, t, t} end return cmsgpack.pack(t)",
         "local t = {} for i = 1, 50 do t = {t, t} end return t",
         "local t = {} for i = 1, 50 do t = {t, t} end return cjson.encode(t)",
     ],
@@ -48,7 +59,7 @@ def test_endless_work_is_ended_soon_and_counted(source):
     work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
     assert "takes too long" in run(source, work=work)
     assert time.process_time() - began_s < 1
-    assert work.steps >= STEPS_MAX or "find" in source
+    assert work.steps >= STEPS_MAX
     assert run("return 1") == b":1\r\n"
 
 
@@ -57,15 +68,56 @@ def test_endless_work_is_ended_soon_and_counted(source):
     [
         "local s = 'x' while true do s = s .. s end",
         "local s = 'x' while true do pcall(function() s = s .. s end) end",
-        "return string.rep('x', 2^40)",
+        "return string.rep('x', 2^30)",
         LONG % "a" + "return {s, s, s}",
         LONG % "a" + "return redis.pcall(s, s, s)",
-        LONG % "a" + "local t, u = s .. 1, s .. 2 redis.pcall('get')",
+        LONG % "a" + "local t = {} for i = 1, 8 do t[i] = s .. i end redis.pcall('get')",
+        LONG % "a" + "local t = {} for i = 1, 99 do t[i] = s .. i end",
+        LONG % "a" + "return cmsgpack.pack({s, s, s})",
     ],
 )
 def test_memory_is_bounded_and_the_next_script_has_all_of_it(source):
     assert f"has {BYTES_MAX} bytes" in run(source)
     assert run("return #redis.call(string.rep('x', 1e6))[1]") == b":1000000\r\n"
+
+
+@pytest.mark.parametrize("size_bytes", [2**10, 2**20, 2**21 - 100])
+def test_garbage_does_not_count_as_memory(size_bytes):
+    source = f"local s = ('x'):rep({size_bytes}) for i = 1, 20 do local t = s .. i end"
+    assert run(f"{source} return #redis.call('get')") == b":1\r\n"
+
+
+SIMILAR = tuple(b"x".join(b"%c" % one for one in b"%016d" % n) + b"x" for n in range(40_000))
+
+
+@pytest.mark.parametrize("as_reply", [False, True])
+def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
+    """Lua's hash skips the bytes in which these differ."""
+    script = Script(b"return #redis.call('get')", (), () if as_reply else SIMILAR, ())
+    began_s, work = time.process_time(), Steps()
+    work.steps = STEPS_MAX * 4 // 5
+    with pytest.raises(Failure, match="takes too long"):
+        SANDBOX.run(script, lambda _: SIMILAR if as_reply else [], 1, work)
+    assert time.process_time() - began_s < 1
+
+
+def test_the_time_of_other_threads_does_not_count():
+    def call(_):
+        def burn():
+            while time.thread_time() < 0.05:
+                pass
+
+        thread = threading.Thread(target=burn)
+        thread.start()
+        thread.join()
+
+    work = Steps()
+    work.steps = STEPS_MAX - 30_000
+    assert run("redis.call('get') for i = 1, 100 do end return 1", call, work) == b":1\r\n"
+
+
+def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
+    assert REDIS_VERSION.encode() in run("return redis.REDIS_VERSION")
 
 
 def test_a_reply_that_is_too_large_for_a_script_ends_it():
@@ -75,9 +127,12 @@ def test_a_reply_that_is_too_large_for_a_script_ends_it():
 @pytest.mark.parametrize(
     ("source", "said"),
     [
-        ("return ('a'):rep(3e5):match(('a?'):rep(3e5))", "no patterns"),
-        ("return string.find('a', '.-.-b')", "no patterns"),
-        ("return pcall(string.gsub, 'a', 'a', 'b')", "no patterns"),
+        ("return ('a'):rep(3e5):match(('a?'):rep(3e5))", "stack overflow"),
+        ("return cmsgpack.unpack(('\\145'):rep(1e5))", "stack overflow"),
+        ("return load(function() end)", "no load"),
+        ("return pcall(string.dump, type)", "no string.dump"),
+        ("return pcall(getmetatable('').__index.dump, type)", "no string.dump"),
+        ("return coroutine.wrap(type)", "no coroutine"),
         ("return unpack({}, 0, 2^31 - 1)", "too many results"),
         ("return unpack({}, -2^31, 2^31 - 1)", "too many results"),
         ("local function f() return 1 + f() end f()", "stack overflow"),
@@ -93,12 +148,12 @@ def test_what_would_crash_lua_is_refused(source, said):
 
 
 def test_what_only_looks_dangerous_runs():
-    assert run("return string.rep('', 2^40)") == b"$0\r\n\r\n"
+    assert run("return string.rep('', 2^31 - 1)") == b"$0\r\n\r\n"
     assert run("return #'function f(a, b, c, d, ...)'") == b":27\r\n"
 
 
-OUTSIDE = """os io python debug package require load loadfile dofile getfenv setfenv newproxy print
-    collectgarbage gcinfo module string.dump ('').dump getmetatable('').__index"""
+OUTSIDE = """os io python debug package require loadfile dofile getfenv setfenv newproxy print
+    module getmetatable(cjson.null) getmetatable(math)"""
 
 
 @pytest.mark.parametrize("name", OUTSIDE.split())
@@ -107,7 +162,12 @@ def test_nothing_outside_can_be_reached(name):
     assert reply == b"$3\r\nnil\r\n" or reply.startswith("ERR user_script:1:")
 
 
-@pytest.mark.parametrize("table", ["_G", "string", "table", "math", "redis", "cjson", "cjson.null"])
+SHARED = """_G string table math redis cjson cjson.null bit cmsgpack struct coroutine
+    getmetatable(_G) getmetatable('') getmetatable('').__index
+    select(2,pairs(math)) rawget(_G,'math')"""
+
+
+@pytest.mark.parametrize("table", SHARED.split())
 @pytest.mark.parametrize(
     "change",
     [
@@ -133,11 +193,15 @@ def test_an_error_of_python_is_not_shown_to_the_script():
 
 
 def test_many_scripts_need_no_more_memory_than_few():
+    def used_bytes():
+        runtimes = [one for one in gc.get_objects() if type(one) is lua51.LuaRuntime]
+        return sum(one.get_memory_used() for one in runtimes)
+
     gc.disable()  # a runtime that is discarded must be freed at once
     try:
+        before_bytes = used_bytes()
         for number in range(400):
             run(f"return '{number:09999}'")
-        runtimes = [one for one in gc.get_objects() if type(one) is type(SANDBOX._runtime)]
-        assert sum(one.get_memory_used() for one in runtimes) < BYTES_MAX
+        assert used_bytes() - before_bytes < BYTES_MAX
     finally:
         gc.enable()

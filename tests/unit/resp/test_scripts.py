@@ -83,6 +83,8 @@ async def test_a_script_has_one_key_or_none():
         )
         assert {reply.code for reply in refused} == {"UNSUPPORTED"}
         assert await at.talk.ask("GET", "k") == b"1"
+        assert "only one key" in await at.talk.ask("EVAL", COUNT, 2, "", "k", 1)
+        assert "KEYS is empty" in await at.talk.ask("EVAL", COUNT, 2, "", "", 1)
 
 
 async def test_a_script_may_do_only_what_its_user_may():
