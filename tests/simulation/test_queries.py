@@ -12,9 +12,10 @@ from dynamo.core.queries.query import of_terms
 from dynamo.core.queries.rows import name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
+from dynamo.node.coverage import queries
 from dynamo.node.coverage.indexing import Indexing
 from dynamo.node.coverage.query_answers import QueryAnswers
-from dynamo.storage.engine import Delete, Table
+from dynamo.storage.engine import Delete, Put, Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
@@ -104,6 +105,41 @@ def test_a_page_costs_one_message_for_each_node_and_no_read():
     asked = []
     with replaced(QueryAnswers, "_page", lambda right: lambda *a: asked.append(1) or right(*a)):
         in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
+
+
+def test_a_row_at_the_end_of_a_page_is_listed_once(monkeypatch):
+    """One node's page ends before a row that another node's page has."""
+
+    async def scenario(world):
+        await world.start_all()
+        names = [f"k{number:02}" for number in range(30)]
+        for name in names:
+            await store(world, name, "ann", w=3)
+        assert await found(world, "ann") == names
+
+    monkeypatch.setattr(queries, "ROWS_MAX", 3)
+    in_world(1, replace(THREE, nodes=4), scenario)
+
+
+@pytest.mark.parametrize("is_written_again", [False, True])
+def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_again):
+    async def scenario(world):
+        await world.start_all()
+        await until(lambda: all(n.stores.terms.is_complete for n in world.running()), within_s=20)
+        await store(world, "k", "ann", w=3)
+        key, first, of_ann = encode_key(key_of("k")), world.node("n1"), entries(world, "n1")[-1]
+        await store(world, "k", "bob", w=3)
+        first._engine.commit([Put(Table.TERMS, of_ann, b"")], lambda error: None)
+        await until(lambda: of_ann in entries(world, "n1"), within_s=5)
+        objects, writes = first.stores.objects, []
+        if is_written_again:
+            writes.append(asyncio.create_task(store(world, "k", "ann", w=3)))
+            await until(lambda: objects.newest(key) != objects.get(key), within_s=5, every_s=0.001)
+        assert await found(world, "ann") == []
+        await asyncio.gather(*writes, asyncio.sleep(2))
+        assert (of_ann in entries(world, "n1")) == is_written_again
+
+    in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2)), scenario)
 
 
 def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_short():

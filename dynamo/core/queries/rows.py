@@ -43,6 +43,11 @@ def name_in(field: bytes, row: bytes) -> bytes:
     return row if field == KEYS else row.partition(_END)[2]
 
 
+def start_in(row: bytes) -> bytes:
+    """What precedes the name in a row of an index; all of a row that is cut before that."""
+    return b"".join(row.partition(_END)[:2])
+
+
 def term_in(field: bytes, row: bytes) -> bytes:
     """The term in a row, an integer in digits. Among keys it is the name."""
     if field == KEYS:

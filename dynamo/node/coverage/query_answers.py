@@ -1,19 +1,17 @@
 """Answers a query from this node's own copies: it reads the state of each candidate."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
-from dynamo.core.codec import decode_siblings
-from dynamo.core.deaths import death_ms
 from dynamo.core.queries.query import Query
-from dynamo.core.queries.rows import KEYS, held_starts, shown_starts
+from dynamo.core.queries.rows import KEYS, start_in
 from dynamo.core.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
-    CodecError,
     Corrupted,
     DeadlineExceeded,
     DynamoError,
@@ -21,6 +19,7 @@ from dynamo.errors import (
     Overloaded,
     PlacementPassed,
 )
+from dynamo.node.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Asked, Handlers, Part
@@ -63,7 +62,7 @@ class QueryAnswers(Part):
         self._objects = objects
         self._terms = terms
         self._refill = refill
-        self._now_ms = now_ms
+        self._cache = RowsCache(now_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
         return {FindRows: self._find}
@@ -107,7 +106,8 @@ class QueryAnswers(Part):
         return candidates(self._engine, _query_of(request), request.partitions, request.limit)
 
     def _page(self, request: FindRows) -> RowsPage:
-        page = _Page(request, self._objects, self._now_ms)
+        self._cache.drop_unused()
+        page = _Page(request, self._objects, self._cache)
         until = b""
         for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
             if page.is_full:
@@ -120,6 +120,20 @@ class QueryAnswers(Part):
         return page.reply(until)
 
 
+class _Said(NamedTuple):
+    """What this node's copy of a key says."""
+
+    rows: ValueRows
+    digest: int
+
+    def digest_of(self, start: bytes) -> int | None:
+        """For a row that it holds; None if the object is dead."""
+        held, shown = self.rows
+        if shown is None:
+            return None
+        return self.digest if shown is held or start in shown else UNSURE
+
+
 class _Page:
     """The answer to one request, while it is made.
 
@@ -127,20 +141,20 @@ class _Page:
         surplus: the places of index entries that their objects do not have.
     """
 
-    def __init__(self, request: FindRows, objects: ObjectStore, now_ms: Callable[[], int]) -> None:
+    def __init__(self, request: FindRows, objects: ObjectStore, cache: RowsCache) -> None:
         self.surplus: list[bytes] = []
         self._query = _query_of(request)
         self._limit = request.limit
         self._partitions = set(request.partitions)
         self._conflicts = Conflicts(request.policy)
         self._objects = objects
-        self._now_ms = now_ms
+        self._cache = cache
         self._digests: dict[bytes, int] = {}
         self._candidates = self._read_bytes = 0
         self._prefix = field_prefix(request.bucket, request.field)
         # A value may have thousands of terms, and is read once.
-        self._said: dict[bytes, dict[bytes, int | None] | None] = {}
-        self._starts: dict[bytes, dict[bytes, bytes]] = {}
+        self._said: dict[bytes, _Said | None] = {}
+        self._starts: dict[tuple[bytes, bytes], dict[bytes, bytes]] = {}
 
     @property
     def is_full(self) -> bool:
@@ -181,43 +195,34 @@ class _Page:
         if query.field != KEYS and candidate.key:
             start = candidate.place[len(self._prefix) :].removesuffix(name)
         elif query.field != KEYS:
-            start = self._starts_by_place(key).get(candidate.place)
-        if start is not None and (said is None or start in said):
-            digest = UNSURE if said is None else said[start]
+            start = self._start_of_cut(candidate, key)
+        if start is not None and (said is None or start in said.rows.held):
+            digest = UNSURE if said is None else said.digest_of(start)
             if digest is not None and query.has(row := start + name):
                 self._digests[row] = digest
         elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
             self.surplus.append(candidate.place)
 
-    def _starts_by_place(self, key: bytes) -> dict[bytes, bytes]:
+    def _start_of_cut(self, candidate: Candidate, key: bytes) -> bytes | None:
+        """The start of the row of an entry whose place is cut; None if the object has none."""
         if (said := self._said[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
-        if key not in self._starts:
-            name = key[len(self._query.bucket) :]
-            self._read_bytes += len(said) * KEY_BYTES_MAX
-            self._starts[key] = {place_of(self._prefix, start + name): start for start in said}
-        return self._starts[key]
+        head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
+        if (key, head) not in self._starts:
+            self._starts[key, head] = starts = {
+                place_of(self._prefix, start + name): start
+                for start in said.rows.held.beginning_with(head)
+            }
+            self._read_bytes += len(starts) * KEY_BYTES_MAX
+        return self._starts[key, head].get(candidate.place)
 
-    def _read(self, key: bytes) -> dict[bytes, int | None] | None:
-        """By its start, the digest for each row of an object; None for those of a dead one.
-
-        Returns None if the record is lost.
-        """
-        state, field = self._objects.get(key), self._query.field
-        if state is None:
-            return None if self._objects.is_lost(key) else {}
+    def _read(self, key: bytes) -> _Said | None:
+        """Returns None if the record is lost."""
+        if (state := self._objects.get(key)) is None:
+            return None if self._objects.is_lost(key) else _Said(NO_ROWS, UNSURE)
         self._read_bytes += len(state)
-        held = shown = held_starts(field, state)
-        try:
-            at_ms = death_ms(state)
-            if at_ms == 0 or (at_ms is not None and at_ms <= self._now_ms()):
-                return dict.fromkeys(held)
-            if len(siblings := decode_siblings(state)) > 1:
-                shown = shown_starts(field, siblings, self._conflicts, self._now_ms)
-        except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
-            shown = set()
-        digest = state_digest(key, state)
-        return {start: digest if start in shown else UNSURE for start in held}
+        rows = self._cache.rows(key, state, self._query.field, self._conflicts)
+        return _Said(rows, state_digest(key, state))
 
     def reply(self, until: bytes) -> RowsPage:
         """The first rows that were found before `until`."""

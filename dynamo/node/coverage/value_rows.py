@@ -1,0 +1,138 @@
+"""The rows that a stored state has in one index, and a cache of them for the pages of a query.
+
+A value with many terms is a candidate on many pages of a range query. To decode all its terms for
+each page would cost results times terms. The cache holds what follows from a state's bytes, and
+each use checks those bytes, so it changes no answer.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from dynamo.core.codec import decode_siblings
+from dynamo.core.datatypes.join import values_of
+from dynamo.core.deaths import death_ms
+from dynamo.core.queries.rows import held_starts, shown_starts
+from dynamo.core.quorum import Conflicts
+from dynamo.errors import CodecError, NotReady
+
+CACHE_BYTES_MAX: Final = 32 * 2**20
+UNUSED_S_MAX: Final = 30.0
+
+_CACHED_TERMS_MIN: Final = 4
+_ENTRY_BYTES: Final = 700  # besides its key and its starts
+
+_BETWEEN: Final = b"\0\2"
+"""Is in no start of a row, where a zero is followed by 01 or ends the term (`rows.py`)."""
+
+
+class Starts:
+    """A set of the starts of rows, in little more memory than their bytes."""
+
+    __slots__ = ("_joined",)
+
+    def __init__(self, starts: Iterable[bytes]) -> None:
+        self._joined = _BETWEEN.join([b"", *starts, b""])
+
+    def __contains__(self, start: bytes) -> bool:
+        return _BETWEEN + start + _BETWEEN in self._joined
+
+    @property
+    def size_bytes(self) -> int:
+        """Of all starts."""
+        return len(self._joined)
+
+    def beginning_with(self, head: bytes) -> Iterator[bytes]:
+        """Those that begin with these bytes, which are not empty."""
+        joined, end = self._joined, 0
+        while (at := joined.find(_BETWEEN + head, end)) >= 0:
+            end = joined.index(_BETWEEN, at + len(_BETWEEN))
+            yield joined[at + len(_BETWEEN) : end]
+
+
+class ValueRows(NamedTuple):
+    """The rows of one state.
+
+    Attributes:
+        held: all for which the index has entries.
+        shown: those that a read surely shows; None if the state is dead.
+    """
+
+    held: Starts
+    shown: Starts | None
+
+
+NO_ROWS: Final = ValueRows(Starts(()), None)
+
+
+class _Cached(NamedTuple):
+    """`expired` says which of `expiries_ms` had passed, since time changes what is shown."""
+
+    rows: ValueRows
+    state_hash: int
+    expiries_ms: list[int]
+    expired: list[bool]
+    size_bytes: int
+    used_at_s: float
+
+
+class RowsCache:
+    """Decodes states, and remembers those with several terms.
+
+    A query goes through its values in circles. So a full cache takes nothing new until an entry
+    is unused: to evict the oldest would evict each just before it is needed.
+    """
+
+    def __init__(self, now_ms: Callable[[], int], clock_s: Callable[[], float]) -> None:
+        """`now_ms` is the cluster's time, and may raise `NotReady`; `clock_s` is monotonic."""
+        self._now_ms = now_ms
+        self._clock_s = clock_s
+        self._entries = OrderedDict[tuple[bytes, bytes, Conflicts], _Cached]()
+        self._size_bytes = 0
+
+    def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ValueRows:
+        """The rows of a key's encoded state in the index of a field."""
+        name = key, field, conflicts
+        if (cached := self._entries.pop(name, None)) is not None:
+            self._size_bytes -= cached.size_bytes
+            is_same = cached.state_hash == hash(state)
+            with suppress(NotReady):
+                if is_same and cached.expired == self._expired(cached.expiries_ms):
+                    self._keep(name, cached._replace(used_at_s=self._clock_s()))
+                    return cached.rows
+        starts = held_starts(field, state)
+        held = Starts(starts)
+        try:
+            dies_at_ms = death_ms(state)
+            expiries_ms = [dies_at_ms] if dies_at_ms else []
+            expired = self._expired(expiries_ms)
+            shown: Starts | None = held
+            if dies_at_ms == 0 or any(expired):
+                shown = None
+            elif len(siblings := decode_siblings(state)) > 1:
+                expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
+                expired += self._expired(expiries_ms[len(expired) :])
+                shown = Starts(shown_starts(field, siblings, conflicts, self._now_ms))
+        except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
+            return ValueRows(held, NO_ROWS.held)
+        rows = ValueRows(held, shown)
+        if len(starts) >= _CACHED_TERMS_MIN:
+            size_bytes = _ENTRY_BYTES + len(key) + sum(one.size_bytes for one in {*rows} if one)
+            cached = _Cached(rows, hash(state), expiries_ms, expired, size_bytes, self._clock_s())
+            self._keep(name, cached)
+        return rows
+
+    def drop_unused(self) -> None:
+        """Make space for the values of new queries."""
+        since_s = self._clock_s() - UNUSED_S_MAX
+        while self._entries and next(iter(self._entries.values())).used_at_s < since_s:
+            self._size_bytes -= self._entries.popitem(last=False)[1].size_bytes
+
+    def _expired(self, instants_ms: list[int]) -> list[bool]:
+        return [at_ms <= self._now_ms() for at_ms in instants_ms]
+
+    def _keep(self, name: tuple[bytes, bytes, Conflicts], cached: _Cached) -> None:
+        if self._size_bytes + cached.size_bytes <= CACHE_BYTES_MAX:
+            self._entries[name] = cached
+            self._size_bytes += cached.size_bytes
