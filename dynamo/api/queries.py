@@ -9,42 +9,28 @@ from dynamo.api.pace import Pace
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Query
 from dynamo.core.queries.rows import term_in
+from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-REGEX_BYTES_MAX: Final = 1024
-_INSTRUCTIONS_MAX: Final = 1000
-_MATCHED_PER_STEP: Final = 128  # bytes times instructions
+_MATCHED_PER_STEP: Final = 128  # bytes times items
 
 
 class TermFilter:
-    """Selects terms by a regular expression. RE2 takes linear time, where `re` may never end."""
+    """Selects terms by a regular expression, and lets other requests in between."""
 
     def __init__(self, pattern: bytes) -> None:
         """Raises `BadRequest` if the pattern is not valid, or too large."""
-        import re2
-
-        options = re2.Options()
-        options.encoding, options.log_errors = re2.Options.Encoding.LATIN1, False
-        options.max_mem = 2**18
-        try:
-            if len(pattern) > REGEX_BYTES_MAX:
-                raise re2.error(b"it has more than %d bytes" % REGEX_BYTES_MAX)
-            self._regex = re2.compile(pattern, options)
-            if self._regex.programsize > _INSTRUCTIONS_MAX:
-                raise re2.error(b"it repeats too much")
-        except re2.error as error:
-            shown, why = (one[:200].decode(errors="replace") for one in (pattern, error.args[0]))
-            raise BadRequest(f'Invalid term regular expression "{shown}" : {why}') from error
+        self._pattern = TermPattern(pattern)
         self._pace = Pace()
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
         found, pace = [], self._pace
         for row in rows:
-            if self._regex.search(term_in(field, row)):
+            if self._pattern.is_in(term_in(field, row)):
                 found.append(row)
-            pace.steps += 1 + len(row) * self._regex.programsize // _MATCHED_PER_STEP
+            pace.steps += 1 + len(row) * self._pattern.items // _MATCHED_PER_STEP
             if pace.is_due:
                 await pace.pause()
         return found

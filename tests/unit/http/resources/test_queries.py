@@ -3,7 +3,9 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.node.coverage import query_answers
+from dynamo.core.codec import index_entries
+from dynamo.core.queries import rows
+from dynamo.node.coverage import queries, query_answers
 
 INDEX = "/buckets/b/index"
 
@@ -102,3 +104,19 @@ async def test_a_stream_has_the_continuation_as_its_last_part(talk):
 async def test_a_malformed_query_is_told_its_cause(talk, path, text):
     told = await talk.get(f"{INDEX}/{path}")
     assert (told.status, told.text[: len(text)]) == (400, text)
+
+
+async def test_a_dot_in_a_pattern_is_one_character(talk):
+    await store(talk, "k", name_bin="José")
+    assert await said(talk, f"{INDEX}/name_bin/A/Z?term_regex=^Jos.$") == {"keys": ["k"]}
+
+
+@pytest.mark.parametrize("key_bytes", [1, 600])
+async def test_the_terms_of_a_value_are_decoded_once_for_all_pages(talk, monkeypatch, key_bytes):
+    keys, decoded = [letter * key_bytes for letter in "abc"], []
+    for key in keys:
+        await store(talk, key, n_int=", ".join(map(str, range(30))))
+    monkeypatch.setattr(queries, "ROWS_MAX", 3)
+    monkeypatch.setattr(rows, "index_entries", lambda one: decoded.append(1) or index_entries(one))
+    assert await said(talk, f"{INDEX}/n_int/0/99") == {"keys": keys * 30}
+    assert len(decoded) == len(keys)

@@ -1,0 +1,136 @@
+"""`term_regex`: the syntax of RE2, matched in linear time by Rust's `regex`.
+
+Python's `re` may never end, and RE2 itself has no wheel for musl. `pydantic-core` has one, and
+brings Rust's engine. The two syntaxes are close; this file translates where they differ.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from dynamo.errors import BadRequest
+
+PATTERN_BYTES_MAX: Final = 1024
+ITEMS_MAX: Final = 1000
+"""Characters, classes and operators, with counted repetitions written out."""
+
+_ESCAPE: Final = r"\\(?:[pPx]\{[^}]*\}|[pP].|x..|0[0-7]{0,2}|[1-7][0-7]{1,2}|.)"
+_NAMED_CLASS: Final = r"\[:\^?[a-z]+:\]"
+_NUMBER: Final = "(?:0|[1-9][0-9]*)"
+_TOKEN: Final = re.compile(
+    rf"""\\Q(?P<quoted>.*?)(?:\\E|\Z)
+    | \[(?P<negated>\^?+)(?P<members>\]?+(?:{_NAMED_CLASS}|{_ESCAPE}|[^\]])*+)\]
+    | (?P<flags>\(\?[imsU-]*\))
+    | (?P<opens>\((?:\?P?<\w+>|\?[imsU-]*:)?)
+    | (?P<repeats>[*+?]|\{{(?P<least>{_NUMBER})(?:,(?P<most>{_NUMBER})?)?\}})\??
+    | {_ESCAPE} | .""",
+    re.DOTALL | re.VERBOSE,
+)
+_MEMBER: Final = re.compile(
+    rf"({_NAMED_CLASS}|\\[dDsSwW]|\\[pP](?:\{{[^}}]*\}}|.))|({_ESCAPE}|.)(?:-({_ESCAPE}|.))?",
+    re.DOTALL,
+)
+_NAMES_A_BYTE: Final = re.compile(rb"(?:[^\\]|\\[^xC23]|\\x[0-7{])*+\\.", re.DOTALL)
+
+_IN_RUST: Final = {
+    # These are ASCII in RE2, and Unicode in Rust.
+    r"\d": "[0-9]",
+    r"\D": "[^0-9]",
+    r"\w": "[[:word:]]",
+    r"\W": "[[:^word:]]",
+    r"\s": r"[\t\n\f\r ]",
+    r"\S": r"[^\t\n\f\r ]",
+    r"\b": r"(?-u:\b)",
+    r"\B": r"(?-u:\B)",
+    r"\C": "(?s:.)",
+    **{special: special for special in ".^$|[\\"},
+}
+
+
+class TermPattern:
+    """Says whether a pattern is found in a term.
+
+    Both are read as UTF-8. A pattern that is not UTF-8, or names a byte above 127, matches bytes.
+
+    Attributes:
+        items: see `ITEMS_MAX`.
+    """
+
+    def __init__(self, pattern: bytes) -> None:
+        """Raises `BadRequest` if the pattern is not valid, or too large."""
+        from pydantic_core import SchemaError, SchemaValidator, core_schema
+
+        is_text = pattern.decode(errors="ignore").encode() == pattern
+        self._encoding = "utf-8" if is_text and not _NAMES_A_BYTE.match(pattern) else "latin-1"
+        try:
+            if len(pattern) > PATTERN_BYTES_MAX:
+                raise ValueError(f"it has more than {PATTERN_BYTES_MAX} bytes")
+            in_rust, self.items = _translated(pattern.decode(self._encoding))
+            schema = core_schema.str_schema(pattern=in_rust, regex_engine="rust-regex")
+            self._accepts = SchemaValidator(schema).isinstance_python
+        except (ValueError, SchemaError) as error:
+            shown, why = pattern[:200].decode(errors="replace"), str(error).rpartition(": ")[2]
+            raise BadRequest(f'Invalid term regular expression "{shown}" : {why}') from error
+
+    def is_in(self, term: bytes) -> bool:
+        """Takes at most time in proportion to `items` times the term's length."""
+        return self._accepts(term.decode(self._encoding, errors="replace"))
+
+
+def _translated(pattern: str) -> tuple[str, int]:
+    """The pattern in Rust's syntax and without captures, and its number of items."""
+    parts: list[str] = []
+    counts, last = [0], 0  # the items of each open group, and of what a repetition would repeat
+    for token in _TOKEN.finditer(pattern):
+        if token["repeats"]:
+            parts.append(token[0])
+            times = max(int(token["most"] or token["least"] or 1), 1)
+            counts[-1], last = counts[-1] + last * (times - 1) + 1, last * times + 1
+        elif flags := token["flags"]:
+            parts.append("" if flags == "(?)" else flags)
+        elif opens := token["opens"]:
+            parts.append(opens if opens.endswith(":") else "(?:")
+            counts.append(0)
+        elif token[0] == ")":
+            parts.append(")")
+            last = max(counts.pop(), 1) if len(counts) > 1 else 0
+            counts[-1] += last
+        else:
+            items = [*_items(token)]
+            parts += items
+            counts[-1], last = counts[-1] + len(items), 1 if items else last
+        if sum(counts) > ITEMS_MAX:
+            raise ValueError("it repeats too much")
+    return "".join(parts), counts[0]
+
+
+def _items(token: re.Match[str]) -> Iterator[str]:
+    if token["quoted"] is not None:
+        yield from map(_literal, token["quoted"])
+    elif token["members"] is not None:
+        members = (
+            (whole if whole.startswith("[") else _item(whole))
+            if whole
+            else "-".join(_item(end) if end[1:] else _literal(end) for end in ends if end)
+            for whole, *ends in _MEMBER.findall(token["members"])
+        )
+        yield f"[{token['negated']}{''.join(members)}]"
+    else:
+        yield _item(token[0])
+
+
+def _item(text: str) -> str:
+    """A character or an escape."""
+    if text in _IN_RUST:
+        return _IN_RUST[text]
+    if len(text) == 1 or not text[1].isalnum():
+        return _literal(text[-1])
+    if text == r"\0" or (text[1:].isdigit() and len(text) > 2):
+        return _literal(chr(int(text[1:], 8)))
+    if text[1:4] in ("p{^", "P{^"):
+        return f"\\{text[1].swapcase()}{{{text[4:]}"
+    return text
+
+
+def _literal(character: str) -> str:
+    return f"\\x{{{ord(character):x}}}"
