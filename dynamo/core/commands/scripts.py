@@ -90,6 +90,7 @@ def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Ste
     """Apply a script. One that ends with an error has changed nothing."""
     caller = _Caller(script, draft)
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
+    ranked = draft.ranked  # the script's clock covers what it adds
     try:
         reply = interpreter.run(script, caller.call, seed, work)
     except Failure as failure:
@@ -97,7 +98,7 @@ def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Ste
             caller.undo()
         return Result(0, b"".join(next(encode(failure, script.protocol))))
     finally:
-        draft.claims_texts = False
+        draft.claims_texts, draft.ranked = False, ranked
     return Result(int(caller.has_decided), reply)
 
 

@@ -5,6 +5,7 @@ import hashlib
 import pytest
 
 from dynamo.api import scripts
+from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import LevelTooLow
@@ -141,7 +142,8 @@ async def test_scripts_of_few_instructions_and_some_milliseconds_add_up():
         assert await at.talk.ask(*script) is None
 
 
-async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes():
+async def test_a_command_on_a_large_key_costs_a_script_only_the_time_that_it_takes(monkeypatch):
+    monkeypatch.setattr(updates, "RANKED_MAX", 8000)
     source = "redis.call('zrange', KEYS[1], 0, 0) " * 3 + "return redis.call('zpopmin', KEYS[1])"
     async with door() as at:
         await at.talk.ask("ZADD", "k", *[word for n in range(9000) for word in (n, f"m{n}")])
