@@ -89,6 +89,8 @@ def _translated(pattern: str) -> tuple[str, int]:
         elif flags := token["flags"]:
             parts.append("" if flags == "(?)" else flags)
         elif opens := token["opens"]:
+            if opens == "(" and pattern.startswith("?", token.end()):
+                raise ValueError("(? begins only a named group or flags; there are no lookarounds")
             parts.append(opens if opens.endswith(":") else "(?:")
             counts.append(0)
         elif token[0] == ")":

@@ -82,3 +82,8 @@ def test_groups_capture_nothing(group):
 def test_a_pattern_that_is_malformed_or_too_large_is_refused_in_one_line(pattern):
     with pytest.raises(BadRequest, match=r'\AInvalid term regular expression ".*" : .+\Z'):
         TermPattern(pattern)
+
+
+def test_a_lookaround_is_refused_by_name():
+    with pytest.raises(BadRequest, match="no lookarounds"):
+        TermPattern(b"(?<=a)b")
