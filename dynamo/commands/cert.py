@@ -69,6 +69,10 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             f"The authority was renewed too. Give {f'{others} and ' if others else ''}all clients"
             f" the new {directory / CA_FILE}: theirs expires on {authority.replaced_until:%F}."
         )
+        click.echo(
+            "Linked regions take it up by themselves. One that runs 0.3.0 needs a new card, from"
+            " `dynamo region card`."
+        )
 
 
 def _warn(authority: Authority, issued: Iterable[str]) -> None:

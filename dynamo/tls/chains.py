@@ -45,25 +45,47 @@ def keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
 
 
-def issuers_in_pem(certificate: Path, authority: Path) -> str:
-    """The authorities in a file, and the intermediate ones behind a certificate in another.
+def in_pem(certificates: Sequence[x509.Certificate]) -> str:
+    """Some certificates as text, each once."""
+    return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(certificates))
 
-    Raises:
-        OSError: a file cannot be read.
-        ValueError: it has no certificate, or a damaged one.
+
+def parsed(pem: str) -> list[x509.Certificate]:
+    """The certificates in a text; none if it is damaged."""
+    try:
+        return x509.load_pem_x509_certificates(pem.encode())
+    except (ValueError, x509.InvalidVersion):
+        return []
+
+
+def renewed(known_pem: str, offered_pem: str) -> str:
+    """Some authorities, each replaced by its renewal if one is offered.
+
+    A renewal has the same name and key, ends later, and was signed by one of these authorities. So
+    it lets nobody issue certificates who could not before.
     """
-    issuers = [*read_certificates(authority), *read_certificates(certificate)[1:]]
-    return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(issuers))
+    known = parsed(known_pem)
+    signed = [new for new in parsed(offered_pem) if any(_has_issued(one, new) for one in known)]
+
+    def latest(old: x509.Certificate) -> x509.Certificate:
+        same = (new for new in signed if (new.subject, new.issuer) == (old.subject, old.issuer))
+        renewals = (new for new in same if keys_of([new]) == keys_of([old]))
+        return max([old, *renewals], key=lambda one: one.not_valid_after_utc)
+
+    try:
+        successors = [*map(latest, known)]
+    except (ValueError, UnsupportedAlgorithm):  # a name or key that cannot be read
+        return known_pem
+    return known_pem if successors == known else in_pem(successors)
 
 
 def is_issued_by(der: bytes, issuers_pem: str) -> bool:
     """Whether one of some authorities has signed a certificate."""
     try:
         shown = x509.load_der_x509_certificate(der)
-        issuers = x509.load_pem_x509_certificates(issuers_pem.encode())
     except ValueError:
         return False
-    return any(_has_issued(issuer, shown) for issuer in issuers)
+    return any(_has_issued(issuer, shown) for issuer in parsed(issuers_pem))
 
 
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:

@@ -37,6 +37,7 @@ class Shown(NamedTuple):
         valid_until_s: see there.
         vouching: the public keys of its chain.
         trusted: the public keys of the authorities that the node trusts with it.
+        issuers: those authorities and the intermediate ones in its file, in PEM.
     """
 
     file: Path
@@ -44,6 +45,7 @@ class Shown(NamedTuple):
     valid_until_s: float
     vouching: frozenset[bytes]
     trusted: frozenset[bytes]
+    issuers: str
 
     def lapse(self, now_s: float) -> str:
         """Why it is refused at this time; "" if it is valid."""
@@ -60,12 +62,14 @@ class Contexts(NamedTuple):
         for_clients: for connections from clients.
         for_peers: for those from other nodes; None without `certs_dir`.
         to_peers: for those to other nodes; None too.
+        of_regions: for those to and from other regions; `regions.py` adds whom they trust.
     """
 
     shown: Mapping[str, Shown]
     for_clients: ssl.SSLContext
     for_peers: ssl.SSLContext | None = None
     to_peers: ssl.SSLContext | None = None
+    of_regions: tuple[ssl.SSLContext, ...] = ()
 
 
 def files_of(config: NodeConfig) -> dict[str, Files]:
@@ -92,13 +96,15 @@ def read_contexts(named: Mapping[str, Files], uri: str) -> Contexts:
     """
     shown = {}
     of_peers: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = None, None
+    of_regions: tuple[ssl.SSLContext, ...] = ()
     for setting, files in named.items():
         with _explained(setting, files):
             if files.authority:
                 of_peers = _of_peers(files, uri)
+                of_regions = tuple(_mutual_context(files, is_server=one) for one in (False, True))
             for_clients = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_2)
             shown[setting] = _shown(files)
-    return Contexts(shown, for_clients, *of_peers)
+    return Contexts(shown, for_clients, of_peers[0], of_peers[1], of_regions)
 
 
 def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) -> ssl.SSLContext:
@@ -109,7 +115,7 @@ def _context(side: ssl._SSLMethod, files: Files, version_min: ssl.TLSVersion) ->
     return context
 
 
-def mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
+def _mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
     """A context for connections between nodes, which trusts no authority yet."""
     side = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
     context = _context(side, files, ssl.TLSVersion.TLSv1_3)
@@ -121,7 +127,7 @@ def mutual_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
 
 
 def _of_peers(files: Files, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    server, client = (mutual_context(files, is_server=one) for one in (True, False))
+    server, client = (_mutual_context(files, is_server=one) for one in (True, False))
     for context in (server, client):
         context.load_verify_locations(files.authority)
     if (proven := uri_in(_shown_in_handshake(client, server))) != uri:
@@ -150,9 +156,12 @@ def _shown(files: Files) -> Shown:
     from dynamo.tls import chains  # slow to import, and an open cluster does not need it
 
     trusted = chains.read_certificates(files.authority) if files.authority else []
-    chain = chains.chain_of([*chains.read_certificates(files.certificate), *trusted])
+    own = chains.read_certificates(files.certificate)
+    chain = chains.chain_of([*own, *trusted])
     keys = chains.keys_of(chain), chains.keys_of(trusted)
-    return Shown(files.certificate, *chains.validity_s(chain), *keys)
+    return Shown(
+        files.certificate, *chains.validity_s(chain), *keys, chains.in_pem([*trusted, *own[1:]])
+    )
 
 
 @contextmanager

@@ -1,19 +1,18 @@
 """TLS between regions. A node shows its own certificate, and trusts the authorities on the cards.
 
-One context trusts them all. So it is checked afterwards which region's authority has issued a
-certificate: otherwise one region could speak in the name of another.
+One context trusts them all, and those of replaced cards too. So it is checked afterwards which
+card's authority has issued a certificate: otherwise one region could speak in the name of another.
+Nothing here reads a file; `certificates.py` does, and has checked what is used.
 """
 
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 
-from dynamo.config import NodeConfig
-from dynamo.core.regions.book import Card
-from dynamo.errors import BadRequest
+from dynamo.core.regions.book import AUTHORITY_CHARS_MAX, Card
 from dynamo.tls.certificates import Certificates
-from dynamo.tls.contexts import files_of, mutual_context
 from dynamo.tls.names import node_uri, proven_uri
 
 
@@ -24,44 +23,27 @@ class RegionTrust:
         cards: returns the cards of the regions that are trusted.
     """
 
-    def __init__(self, config: NodeConfig, certificates: Certificates) -> None:
+    def __init__(self, certificates: Certificates) -> None:
         self.cards: Callable[[], Sequence[Card]] = tuple
-        self._config = config
         self._certificates = certificates
-        self._made_of: object = None
-        self._contexts = self._made([])
+        self._contexts = certificates.contexts
+        self._trusted: set[str] = set()
 
     def authority(self) -> str:
-        """The issuers of this node's certificate, in PEM.
-
-        Raises:
-            BadRequest: its files cannot be read now.
-        """
-        from dynamo.tls import chains  # slow to import
-
-        files = files_of(self._config)["certs_dir"]
-        try:
-            return chains.issuers_in_pem(files.certificate, files.authority or files.certificate)
-        except (OSError, ValueError) as error:
-            raise BadRequest(f"the files in certs_dir cannot be read: {error}") from error
+        """The issuers of the certificate that this node uses, in PEM."""
+        return self._certificates.contexts.shown["certs_dir"].issuers
 
     def context(self, *, is_server: bool) -> ssl.SSLContext:
-        """For the next connection. It is made anew when cards or certificates have changed."""
-        authorities = [card.authority for card in self.cards()]
-        if self._made_of != (authorities, self._certificates.contexts):
-            with suppress(OSError):  # files that are being replaced
-                self._contexts = self._made(authorities)
-                self._made_of = authorities, self._certificates.contexts
-        return self._contexts[is_server]
-
-    def _made(self, authorities: Sequence[str]) -> list[ssl.SSLContext]:
-        files = files_of(self._config)["certs_dir"]
-        contexts = [mutual_context(files, is_server=is_server) for is_server in (False, True)]
-        for context in contexts:
-            for authority in authorities:
+        """For the next connection. It has the certificate in use, and trusts all cards."""
+        contexts = self._certificates.contexts
+        if contexts is not self._contexts:
+            self._contexts, self._trusted = contexts, set()
+        for authority in {card.authority for card in self.cards()} - self._trusted:
+            self._trusted.add(authority)
+            for context in contexts.of_regions:
                 with suppress(ssl.SSLError, ValueError, TypeError):  # that region is refused then
                     context.load_verify_locations(cadata=authority)
-        return contexts
+        return contexts.of_regions[is_server]
 
     def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
         """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
@@ -78,3 +60,20 @@ class RegionTrust:
             and " " not in node
             and chains.is_issued_by(shown, card.authority)
         )
+
+
+def renewed_authority(card: Card, offered: str) -> str:
+    """The authority of a card, with the renewals among some certificates in PEM."""
+    from dynamo.tls import chains  # slow to import
+
+    renewed = chains.renewed(card.authority, offered[:AUTHORITY_CHARS_MAX])
+    return renewed if len(renewed) <= AUTHORITY_CHARS_MAX else card.authority
+
+
+@lru_cache(maxsize=32)  # each report asks
+def authority_until_s(authority: str) -> int | None:
+    """When the last root certificate in some PEM expires, in Unix time; None if it has none."""
+    from dynamo.tls import chains  # slow to import
+
+    roots = (one for one in chains.parsed(authority) if one.issuer == one.subject)
+    return max((int(one.not_valid_after_utc.timestamp()) for one in roots), default=None)

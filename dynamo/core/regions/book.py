@@ -11,7 +11,7 @@ import enum
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from hashlib import blake2b
-from typing import Annotated, Final, Literal, NewType, TypeVar, cast
+from typing import Annotated, Final, Literal, NewType, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -26,6 +26,7 @@ DELETES_LEVEL: Final = 4
 
 REGIONS_MAX: Final = 8
 ADDRESSES_MAX: Final = 8
+AUTHORITY_CHARS_MAX: Final = 16_384
 SHARES_MAX: Final = 32
 """Each has hash trees of its own, which take 2 MiB on a node."""
 
@@ -63,7 +64,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     cluster: Name
     partitions: int
     addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=ADDRESSES_MAX)]
-    authority: Annotated[str, msgspec.Meta(max_length=16_384)] = ""
+    authority: Annotated[str, msgspec.Meta(max_length=AUTHORITY_CHARS_MAX)] = ""
 
 
 class Region(msgspec.Struct, frozen=True):
@@ -104,7 +105,7 @@ class Stage(enum.IntEnum):
 
 def _stored(default: _V) -> _V:
     """A default that is encoded despite `omit_defaults`, as level 3 does it."""
-    return cast("_V", msgspec.field(default_factory=lambda: default))
+    return msgspec.field(default_factory=lambda: default)
 
 
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -15,7 +15,7 @@ from dynamo.core.regions.book import Card
 from dynamo.errors import ConfigError
 from dynamo.rpc.wire import Listener, ProtocolFactory, TcpWire, Wire
 from dynamo.tls.certificates import Certificates
-from dynamo.tls.regions import RegionTrust
+from dynamo.tls.regions import RegionTrust, authority_until_s, renewed_authority
 
 
 class RegionWire(Wire, Protocol):
@@ -25,6 +25,14 @@ class RegionWire(Wire, Protocol):
 
     def authority(self) -> str:
         """For the card of this region; "" without TLS."""
+        ...
+
+    def renewed(self, card: Card, offered: str) -> str:
+        """The authority of a card, with the renewals that its region offers."""
+        ...
+
+    def valid_until_s(self, card: Card) -> int | None:
+        """When the authority of a card expires, in Unix time; None without TLS."""
         ...
 
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
@@ -56,6 +64,12 @@ class PlainRegionWire:
     def authority(self) -> str:
         return ""
 
+    def renewed(self, card: Card, offered: str) -> str:
+        return card.authority
+
+    def valid_until_s(self, card: Card) -> int | None:
+        return None
+
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
         pass
 
@@ -68,12 +82,18 @@ class TlsRegionWire(TcpWire):
 
     has_tls = True
 
-    def __init__(self, config: NodeConfig, certificates: Certificates) -> None:
+    def __init__(self, certificates: Certificates) -> None:
         super().__init__(certificates, dials_tls=True)
-        self._trust = RegionTrust(config, certificates)
+        self._trust = RegionTrust(certificates)
 
     def authority(self) -> str:
         return self._trust.authority()
+
+    def renewed(self, card: Card, offered: str) -> str:
+        return renewed_authority(card, offered)
+
+    def valid_until_s(self, card: Card) -> int | None:
+        return authority_until_s(card.authority)
 
     def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
         return self._trust.proven_by(transport)
@@ -92,7 +112,7 @@ def region_wire(config: NodeConfig, certificates: Certificates | None) -> Region
         ConfigError: other machines could connect without a certificate.
     """
     if certificates and config.certs_dir:
-        return TlsRegionWire(config, certificates)
+        return TlsRegionWire(certificates)
     if config.link_port and not is_loopback(config.rpc_host):
         raise ConfigError(
             f"[node] link_port needs certs_dir: whoever reaches {config.link_address} could pose as"

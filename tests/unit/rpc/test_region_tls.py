@@ -1,10 +1,14 @@
 """Between regions, a node is talked to only with a certificate of the region that it names."""
 
 import random
+import shutil
+import ssl
+import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.config import NodeConfig
 from dynamo.core.cluster.levels import Program
@@ -80,3 +84,55 @@ def test_a_link_port_beyond_loopback_needs_certificates():
     config = NodeConfig(node_id="n1", data_dir=Path("x"), rpc_host="n1.test", link_port=9099)
     with pytest.raises(ConfigError, match="link_port needs certs_dir"):
         region_wire(config, None)
+
+
+def card_of(wire, name="us"):
+    return Card(
+        name=name,
+        identity=IDENTITIES[name],
+        cluster="books",
+        partitions=8,
+        addresses=(),
+        authority=wire.authority(),
+    )
+
+
+def test_files_that_the_node_has_refused_reach_neither_its_card_nor_the_link(tmp_path):
+    folder = issued(tmp_path / "us", "n1")
+    config = NodeConfig(node_id="n1", data_dir=Path("x"), certs_dir=str(folder))
+    wire = region_wire(config, certificates := loaded(folder))
+    before, eu = card_of(wire), wire_of(tmp_path / "eu")
+    shutil.copytree(issued(tmp_path / "other", "n1"), folder, dirs_exist_ok=True)
+    certificates.look()
+    assert card_of(wire) == before
+    assert links(wire, eu, before)
+
+
+def links(us, eu, card_of_us):
+    """Whether TLS lets a node of us reach one of eu, which has this card."""
+    us.trust(lambda: [card_of(eu, "eu")])
+    eu.trust(lambda: [card_of_us])
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    asking = us._context(is_server=False).wrap_bio(back, there)
+    answering = eu._context(is_server=True).wrap_bio(there, back, server_side=True)
+    try:
+        for side in (asking, answering) * 3:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLError:
+        return False
+    return True
+
+
+def test_a_card_takes_up_the_renewal_of_its_authority_and_nothing_else(tmp_path):
+    expired = (issued(tmp_path / "us", "n1", days_ago=3700) / "ca.pem").read_text()
+    us, eu, stranger = (wire_of(tmp_path / name) for name in ("us", "eu", "stranger"))
+    old = replace(card_of(us), authority=expired)
+    assert eu.valid_until_s(old) < time.time()
+    assert not links(us, eu, old)
+    for offered in (stranger.authority(), expired, "", "-----BEGIN CERTIFICATE-----\nx"):
+        assert eu.renewed(old, offered) == expired
+    new = replace(old, authority=eu.renewed(old, stranger.authority() + us.authority()))
+    assert new == card_of(us)
+    assert eu.renewed(new, expired) == new.authority
+    assert links(us, eu, new)
