@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: Another region lacks writes of {{ $labels.instance }}. Run dynamo region status.
 
+      - alert: DynamoRegionClocksDiffer
+        expr: dynamo_region_clock_difference_seconds > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clocks of another region differ from that of {{ $labels.instance }}. Let both follow NTP.
+
       - alert: DynamoShareUnsettled
         expr: dynamo_region_shares_unsettled > 0
         for: 1h

@@ -1,7 +1,7 @@
 """`dynamo region`: links clusters as regions, shares buckets, and shows how far each is behind."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import BinaryIO, Final, TypeVar
 
 import click
@@ -13,8 +13,8 @@ from dynamo.commands.key_options import as_json, examples
 from dynamo.commands.printing import Exit, print_json, printable, table_of
 from dynamo.commands.region_options import region_name, region_names
 from dynamo.core.regions.book import Card, Deletes
-from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN
-from dynamo.core.reports.regions import Regions
+from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
+from dynamo.core.reports.regions import Regions, SlowKey
 from dynamo.process.text_files import NotText, read_text
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
@@ -206,7 +206,8 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
 def status(urls: list[str], as_json: bool) -> None:
     """Show the lag of each region and the state of each share.
 
-    The exit status is 5 if a region cannot be reached, or a share is not in order.
+    The exit status is 5 if a region cannot be reached, its clock or authority needs attention, a
+    key is stuck, or a share is not in order.
     """
     report = _ask(urls, RegionAdmin.status)
     if as_json:
@@ -238,8 +239,27 @@ def _print(report: Regions) -> None:
     for table in (regions, shares):
         if table.rows:
             console.print(table)
-    for problem in _problems(report):
-        console.print(printable(problem))
+    for line in (*_notes(report), *_problems(report)):
+        console.print(printable(line))
+
+
+def _notes(report: Regions) -> Iterator[str]:
+    for one in report.regions:
+        if one.waits_for:
+            yield f"{one.name} is behind: {one.waits_for}"
+        if (slow := one.slow_key) and not slow.problem:
+            part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
+            yield f"{one.name} has {part} of {_described(slow)}"
+    for it in report.shares:
+        if it.other_deletes:
+            others = ", ".join(it.other_deletes)
+            yield f"{it.name}: deletes {it.deletes} in {report.name}, but not in {others}"
+
+
+def _described(slow: SlowKey) -> str:
+    name = f"the key {slow.key!r:.200}" if slow.key else "a key"
+    size_mb, waited_s = slow.size_bytes / 1e6, slow.waited_ms / 1000
+    return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
 
 
 def _problems(report: Regions) -> list[str]:
@@ -249,5 +269,8 @@ def _problems(report: Regions) -> list[str]:
             found.append(f"{one.name} cannot be reached: {one.problem}")
             if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
                 found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
+        if one.slow_key and one.slow_key.problem:
+            found.append(f"{one.name} lacks {_described(one.slow_key)}: {one.slow_key.problem}")
+        found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
     unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
     return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]

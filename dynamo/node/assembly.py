@@ -542,6 +542,7 @@ class Assembly(ABC):
                 self.upgrade.program,
                 unfit,
                 frame_bytes_max=frame_bytes_max,
+                stragglers_s_max=self.cluster.stragglers_s_max,
             ),
             send=self._send,
             publisher=publisher,

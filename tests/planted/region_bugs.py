@@ -13,10 +13,12 @@ from dynamo.node.regions.comparing import Comparing
 from dynamo.node.regions.marks import Marking
 from dynamo.node.regions.outbox import Outbox
 from dynamo.node.regions.pauses import Pauses
+from dynamo.node.regions.pieces import Transfer
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import Regions
 from dynamo.node.regions.relay import Relay
 from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.regions.window import Lane
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
 from dynamo.node.tombstones.watch import Watch
@@ -128,11 +130,8 @@ def queue_of_states():
 
     def sending(right):
         def read(outbox, keys):
-            page, taken = right(outbox, keys)
-            states = dict(zip(page.keys, page.states, strict=True))
             kept = vars(outbox).get("kept", {})
-            states |= {key: kept.pop(key) for key in keys[:taken] if key in kept}
-            return replace(page, keys=[*states], states=[*states.values()]), taken
+            return {key: kept.pop(key, None) or now for key, now in right(outbox, keys).items()}
 
         return read
 
@@ -242,3 +241,14 @@ def forgets_removed_nodes():
 def keeps_no_marks():
     """Nobody notices that a region's disks are from the past."""
     return _instead(Marking, "remember", lambda marking, region, mark: None)
+
+
+def pieces_of_any_age():
+    """Each piece of a large state is in time, so the state is."""
+
+    async def send(transfer, piece):
+        return await transfer._around.link.carry(
+            transfer._region, piece, Lane.LARGE, len(piece.data)
+        )
+
+    return _instead(Transfer, "_send", send)

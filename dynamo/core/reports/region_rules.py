@@ -9,6 +9,11 @@ from dynamo.core.reports.wording import many
 
 LAG_MS_MAX: Final = 60_000
 
+CLOCK_MS_MAX: Final = 1000
+"""Values expire by each region's own time."""
+
+AUTHORITY_S_MIN: Final = 30 * 86_400
+
 PAUSE_KEYS_MIN: Final = 100_000
 """From so many dead keys on, a pause is suggested for a region that cannot be reached."""
 
@@ -23,6 +28,7 @@ def regions(seen: Evidence) -> Iterator[Finding]:
     report = of_all(reports[0], reports[1:], [])
     for one in report.regions:
         yield from _of_region(report, one)
+        yield from warnings_of(report.name, one)
     for share in report.shares:
         if share.problem:
             wait = "Yes, but its deleted keys are not collected meanwhile."
@@ -48,5 +54,29 @@ def _of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]:
         said = f"The region {one.name} cannot be reached."
         yield Finding(Tone.WARN, "A region is cut off", said, wait, to_do)
     elif (one.lag_ms or 0) > LAG_MS_MAX:
-        said = f"The region {one.name} is catching up."
+        is_stuck = one.slow_key and one.slow_key.problem
+        state = "lacks a key that is stuck" if is_stuck else "is catching up"
+        said = f"The region {one.name} {state}."
         yield Finding(Tone.WARN, "A region is behind", said, wait, _STATUS)
+
+
+def warnings_of(here: str, one: RegionStatus) -> Iterator[Finding]:
+    """What is wrong with the clock or the authority of a region."""
+    if abs(ahead_ms := one.clock_ahead_ms or 0) > CLOCK_MS_MAX:
+        side = "ahead of" if ahead_ms > 0 else "behind"
+        yield Finding(
+            Tone.WARN,
+            "The clocks of regions differ",
+            f"The clocks of {one.name} are {abs(ahead_ms) / 1000:,.1f} s {side} those of {here}.",
+            "Yes, but keys expire that much earlier in one region, and its writes win conflicts.",
+            "Let the machines of both regions follow the same time, as with NTP.",
+        )
+    if (left_s := one.authority_left_s) is not None and left_s < AUTHORITY_S_MIN:
+        ends = f"expires in {many(left_s // 86_400, 'day')}" if left_s > 0 else "has expired"
+        yield Finding(
+            Tone.WARN,
+            "The authority of a region expires",
+            f"The authority on the card of {one.name} {ends}.",
+            "Yes, but the link fails without it.",
+            f"Renew the certificates of {one.name}, and `dynamo region add` its new card here.",
+        )

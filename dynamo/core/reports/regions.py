@@ -1,8 +1,30 @@
 """The report on regions: how far each is behind, and what waits for it."""
 
+from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
+
+
+class SlowKey(msgspec.Struct, frozen=True, kw_only=True):
+    """A large key that takes long to cross to a region.
+
+    Attributes:
+        bucket: its bucket type and bucket.
+        key: its name; "" for a caller who may not list all keys.
+        size_bytes: of its state.
+        arrived_bytes: how much of that has crossed.
+        waited_ms: since it was written, or since a comparison found it.
+        problem: why it is stuck; "" if it makes progress or waits for its turn.
+    """
+
+    bucket: str
+    key: str = ""
+    size_bytes: int
+    arrived_bytes: int = 0
+    waited_ms: int
+    problem: str = ""
 
 
 class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -16,6 +38,11 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
             with this region. None if that is not known, as after a restart until a comparison.
         queued_keys: wait to be sent to it.
         compared_ms_ago: when all nodes had last compared with it; None if one has not yet.
+        waits_for: what keeps the lag long or unknown although it can be reached; "" if nothing.
+        slow_key: the large key that has waited longest to cross, if that is long.
+        clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
+            None if that is not known.
+        authority_left_s: the time until the authority on its card expires; None without TLS.
     """
 
     name: str
@@ -24,6 +51,10 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
     lag_ms: int | None = 0
     queued_keys: int = 0
     compared_ms_ago: int | None = None
+    waits_for: str = ""
+    slow_key: SlowKey | None = None
+    clock_ahead_ms: int | None = None
+    authority_left_s: int | None = None
 
 
 class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +70,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         keys_received: copies that have come from other regions, since the nodes started.
         dead_keys: deleted and expired keys that are not collected yet.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.
+        other_deletes: the regions that have chosen otherwise for their deletes.
     """
 
     bucket_type: str
@@ -50,6 +82,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
     keys_received: int = 0
     dead_keys: int = 0
     deletes: Literal["lose", "win"] = "lose"
+    other_deletes: list[str] = []
 
     @property
     def name(self) -> str:
@@ -76,6 +109,14 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         """The dead keys that cannot be collected without a region."""
         return sum(share.dead_keys for share in self.shares if region in share.among)
 
+    def without_keys(self) -> "Regions":
+        """The report for somebody who may not see the names of keys."""
+        regions = [
+            replace(one, slow_key=one.slow_key and replace(one.slow_key, key=""))
+            for one in self.regions
+        ]
+        return replace(self, regions=regions)
+
 
 def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
     """The worst that any node says of each region and share. A silent node's lag is unknown."""
@@ -88,14 +129,18 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
             for r in one.regions
             if (r.name, r.state) == (region.name, region.state)
         ]
+        ahead_ms = [one.clock_ahead_ms for one in same if one.clock_ahead_ms is not None]
         is_whole = not silent or region.state == "removed"
         regions.append(
-            msgspec.structs.replace(
+            replace(
                 region,
                 problem=max(one.problem for one in same),
                 lag_ms=worst([one.lag_ms for one in same]) if is_whole else None,
                 queued_keys=sum(one.queued_keys for one in same),
                 compared_ms_ago=worst([one.compared_ms_ago for one in same]),
+                waits_for=max(one.waits_for for one in same),
+                slow_key=slowest(one.slow_key for one in same),
+                clock_ahead_ms=max(ahead_ms, key=abs, default=None),
             )
         )
     shares = []
@@ -103,7 +148,7 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
         name = share.bucket_type, share.bucket
         alike = [s for one in reports for s in one.shares if (s.bucket_type, s.bucket) == name]
         shares.append(
-            msgspec.structs.replace(
+            replace(
                 share,
                 problem=max(one.problem for one in alike),
                 keys_received=sum(one.keys_received for one in alike),
@@ -111,6 +156,14 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
             )
         )
     return Regions(name=own.name, regions=regions, shares=shares, silent=silent)
+
+
+def slowest(keys: Iterable[SlowKey | None]) -> SlowKey | None:
+    """The one of some keys that an operator should hear of: stuck, or else on its way."""
+    found = filter(None, keys)
+    return max(
+        found, key=lambda it: (bool(it.problem), it.arrived_bytes, it.waited_ms), default=None
+    )
 
 
 def worst(times_ms: list[int | None]) -> int | None:

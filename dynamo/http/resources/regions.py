@@ -7,6 +7,9 @@ from dynamo.api.api import Api
 from dynamo.core.regions.book import Card
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.fields import encode_report
+from dynamo.core.reports.regions import Regions
+from dynamo.core.users.permissions import ANY, Permission
+from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import Target
 from dynamo.http.reply import JSON, VARY, Reply
@@ -21,6 +24,7 @@ class RegionRequests:
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._regions = regions = api.regions
+        self._logins = api.logins
         self._bodies = bodies
         self.card = self._posting(Naming, regions.card)
         self.add = self._posting(Card, regions.add)
@@ -30,7 +34,15 @@ class RegionRequests:
 
     async def status(self, request: Request, target: Target, query: str) -> Reply:
         """GET of all regions and shares."""
-        return Reply(200, JSON + VARY, encode_report(await self._regions.status()))
+        return self._reply(request, await self._regions.status())
+
+    def _reply(self, request: Request, report: object) -> Reply:
+        may_list = self._logins.granted(
+            request.derived[credentials_in], (Permission.LIST_KEYS,), ANY
+        )
+        if isinstance(report, Regions) and not may_list:
+            report = report.without_keys()
+        return Reply(200, JSON + VARY, encode_report(report))
 
     def _posting(
         self, kind: type[_T], apply: Callable[[_T], Awaitable[object]]
@@ -39,6 +51,6 @@ class RegionRequests:
             body = await self._bodies.read(request)
             if isinstance(body, Reply):
                 return body
-            return Reply(200, JSON + VARY, encode_report(await apply(decoded(body, kind))))
+            return self._reply(request, await apply(decoded(body, kind)))
 
         return post

@@ -4,6 +4,7 @@ Every request that names a key or asks for a digest passes `Book.may_cross` firs
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from hashlib import blake2b
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +18,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
 from dynamo.node.regions.channels import Channels
 from dynamo.node.regions.comparing import LISTED_MAX, owner_of, tree_of
+from dynamo.node.regions.pieces import Assembling
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
@@ -45,6 +47,8 @@ class RegionAnswers(Part):
         channels: Channels,
         relay: Relay,
         searching: Searching,
+        assembling: Assembling,
+        authority: Callable[[], str],
         tasks: Tasks,
     ) -> None:
         self._around = around
@@ -52,6 +56,8 @@ class RegionAnswers(Part):
         self._channels = channels
         self._relay = relay
         self._searching = searching
+        self._assembling = assembling
+        self._authority = authority
         self._tasks = tasks
         self._delivered_ms: dict[str, int] = {}
         self._asked_s: dict[str, float] = {}
@@ -78,6 +84,7 @@ class RegionAnswers(Part):
                 lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
             ),
             messages.RegionPut: crossing(lambda page, asked: receive(self._around, page, asked)),
+            messages.RegionPiece: crossing(self._assembling.pass_on),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._search)),
@@ -132,6 +139,8 @@ class RegionAnswers(Part):
             self._delivered_ms.get(region, 0),
             self._view.regions.marks.stored.get(book.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
+            around.cluster_ms(),
+            blake2b(msgspec.msgpack.encode(self._shares(region)), digest_size=8).digest(),
         )
 
     async def _ask_outboxes(self, region: RegionId) -> None:
@@ -145,7 +154,9 @@ class RegionAnswers(Part):
 
     def _shares(self, region: RegionId) -> messages.SharesHeld:
         shares = (one for one in self._around.book.shares.values() if region in one.among)
-        return messages.SharesHeld([*map(msgspec.msgpack.encode, shares)], [*self._around.gone])
+        return messages.SharesHeld(
+            [*map(msgspec.msgpack.encode, shares)], [*self._around.gone], self._authority()
+        )
 
     def _owners(self, request: messages.RegionOwners, asked: Asked) -> messages.Owners:
         view = self._view

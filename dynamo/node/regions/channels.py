@@ -29,7 +29,7 @@ class Channel:
     ) -> None:
         self.number = rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
-        self.outbox = Outbox(around, share.origin, region, self.tasks)
+        self.outbox = Outbox(around, share.origin, region, self.tasks, rng)
         self.comparing = Comparing(around, share, region, self.outbox, rng)
         self.flushing = Flushing(around, share.origin, region, self.outbox)
         self.tasks.repeat(self.outbox.step, "outbox for a region")
@@ -117,4 +117,6 @@ class Channels(Part):
         comparing = channel.comparing
         comparing.want(request.wanted)
         has_hints = not self._around.stores.hints.is_empty
-        return Passes(channel.number, comparing.begun, comparing.done, has_hints, comparing.problem)
+        return Passes(
+            channel.number, comparing.begun, comparing.done, has_hints, comparing.obstacle
+        )

@@ -11,6 +11,7 @@ import asyncio
 import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
+from functools import partial
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -21,9 +22,10 @@ from dynamo.core.regions.book import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.outbox import PAGES_MAX, Outbox
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.sync.comparison import KEYS_PAGE_BYTES_MAX, NODES_MAX, bits_of
+from dynamo.node.regions.window import Lane
+from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -34,6 +36,8 @@ RETRY_S: Final = 1.0
 
 LISTED_MAX: Final = 1024
 """Keys whose digests are asked for at once."""
+
+_DIGEST_BYTES: Final = 9
 
 
 def owner_of(view: ClusterView, partition: int) -> NodeId | None:
@@ -60,6 +64,13 @@ class Partner(NamedTuple):
     epoch: int
 
 
+class _Ending(NamedTuple):
+    """A pass that waits for its large keys: when it ended, and `LargeKeys.losses` at its start."""
+
+    at_s: float
+    losses: int
+
+
 class Comparing:
     """The comparisons of one share with one region.
 
@@ -69,7 +80,7 @@ class Comparing:
 
     Attributes:
         begun: the number of passes that were begun.
-        done: the number of the last pass that left nothing out.
+        done: the number of the last pass that left nothing out, and whose large keys have arrived.
         compared_s: when the last comparison began that left nothing out.
         problem: the last error since then.
     """
@@ -91,10 +102,24 @@ class Comparing:
         self._outbox = outbox
         self._rng = rng
         self._wanted = 0
+        self._ending: _Ending | None = None
+        self._window = around.link.contact(region).window
         self._wake = asyncio.Event()
 
+    @property
+    def obstacle(self) -> str:
+        """What the current pass waits for, if that is known."""
+        waits = f"{self._around.view.me} of {self._around.book.name} is still sending a large key"
+        return waits if self._ending else self.problem
+
     def want(self, number: int) -> None:
-        """Make passes until `done` has reached this number."""
+        """Bring `done` up to date, and make passes until it has reached this number."""
+        large = self._outbox.large
+        if self._ending and large.since_s > self._ending.at_s:
+            self.done = self.begun if large.losses == self._ending.losses else self.done
+            self._ending = None
+            if self._wanted > self.done:
+                self._wake.set()
         if min(number, self.begun + 1) > max(self._wanted, self.done):
             self._wanted = min(number, self.begun + 1)
             self._wake.set()
@@ -104,15 +129,15 @@ class Comparing:
         self._wake.clear()
         if not self._around.is_open(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
-        elif await self._compare(is_pass=self._wanted > self.done):
+        elif await self._compare(is_pass=self._wanted > self.done and not self._ending):
             await woken(self._wake, INTERVAL_S)
         else:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
 
     async def _compare(self, *, is_pass: bool) -> bool:
-        """Returns whether the region has all now that this node held in the partitions compared."""
+        """Returns whether all that differed has arrived, or waits among the large keys."""
         around, view, began_s = self._around, self._around.view, self._around.clock_s()
-        self.begun += is_pass
+        self.begun, losses = self.begun + is_pass, self._outbox.large.losses
         held = sorted(view.ring.served(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
         # The own ones first: the other replicas do the same, and then little is left to send.
@@ -128,7 +153,7 @@ class Comparing:
             return False
         if is_whole:
             self.compared_s, self.problem = began_s, ""
-            self.done = self.begun if is_pass else self.done
+            self._ending = _Ending(around.clock_s(), losses) if is_pass else self._ending
         return is_whole
 
     async def _by_partner(
@@ -191,9 +216,11 @@ class Comparing:
         asked: Sequence[object],
         keys: Sequence[bytes] = (),
     ) -> list[int]:
+        await self._window.admit(Lane.COMPARISON)
         if not self._around.is_open(self._origin, self._region, keys):
             raise NotReady("the link is closed")
-        digests = (await self._around.link.call(self._region, request)).digests
+        link, size_bytes = self._around.link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
+        digests = (await link.carry(self._region, request, Lane.COMPARISON, size_bytes)).digests
         if len(digests) != len(asked):
             raise ProtocolError(f"{len(digests)} digests are no answer to {len(asked)}")
         return digests
@@ -203,7 +230,7 @@ class Comparing:
     ) -> AsyncIterator[dict[bytes, int]]:
         """The own keys of the share below some tree nodes, with their digests; in pages."""
         trees, tree = self._around.stores.trees, self._tree(partitions)
-        room_bytes = bytes_max = min(KEYS_PAGE_BYTES_MAX, self._around.page_bytes_max)
+        room_bytes = self._around.page_bytes(self._region)
         page: dict[bytes, int] = {}
         read = 0
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
@@ -218,10 +245,10 @@ class Comparing:
                         raise NotReady(f"the index of partition {partition} is damaged")
                     if key.startswith(self._prefix):
                         page[key] = digest
-                        room_bytes -= len(key)
+                        room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:
                         yield page
-                        page, room_bytes = {}, bytes_max
+                        page, room_bytes = {}, self._around.page_bytes(self._region)
                 if (read := read + 4 + len(entries)) >= LISTED_MAX:
                     await self._around.pacer.admit()
                     await asyncio.sleep(read := 0)
@@ -231,9 +258,10 @@ class Comparing:
     async def _send(self, keys: list[bytes]) -> bool:
         pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
 
-        async def send_pages() -> bool:
-            return all([await self._outbox.send(page, is_paced=True) for page in pages])
+        send = partial(self._outbox.send, lane=Lane.COMPARISON, since_s=self._around.clock_s())
 
-        # Half of what the link takes, so that new writes do not wait behind these.
-        at_once = min(self._outbox.pages_max // 2 + 1, len(keys) // KEYS_MAX + 1)
+        async def send_pages() -> bool:
+            return all([await send(page) for page in pages])
+
+        at_once = min(PAGES_MAX // 2, len(keys) // KEYS_MAX + 1)
         return all(await asyncio.gather(*(send_pages() for _ in range(at_once))))

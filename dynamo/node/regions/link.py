@@ -5,7 +5,9 @@ the age limit of messages are those between peers, but the port, the handshake a
 handlers are not. So another region cannot ask for facts, reports or hints.
 """
 
+import asyncio
 import random
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -13,11 +15,12 @@ from typing import Any, Final
 from dynamo.core.cluster.levels import Program
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.regions.book import RegionId
-from dynamo.errors import BadRequest, DynamoError, NotReady, PeerUnreachable
+from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers
 from dynamo.node.peers.links import TLS_S_MAX
+from dynamo.node.regions.window import Lane, Window
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import Instances
@@ -46,14 +49,18 @@ class Contact:
     Attributes:
         slot: counts the addresses that were tried.
         problem: why the last ping has failed; "" if it was answered.
-        sending_bytes: of the states that are on their way.
+        window: limits what is on its way.
+        turns: for the large keys of all shares, by their size (`large_keys.py`).
+        carried: counts the messages in the window that were answered.
         pings_apart: in a row, to which it has said that it is cut off from its own region.
     """
 
-    def __init__(self, slot: int) -> None:
+    def __init__(self, slot: int, stragglers_s_max: float) -> None:
         self.slot = slot
         self.problem = "it was not dialled yet"
-        self.sending_bytes = self.pings_apart = 0
+        self.window = Window(stragglers_s_max)
+        self.turns = defaultdict[int, asyncio.Lock](asyncio.Lock)
+        self.carried = self.pings_apart = 0
 
 
 class Link:
@@ -72,10 +79,13 @@ class Link:
         unfit: Callable[[], str],
         *,
         frame_bytes_max: int,
+        stragglers_s_max: float,
     ) -> None:
         """`unfit` says why this node must not use the link now; "" if it may."""
         self.handlers: Handlers = {}
         self._view = view
+        self._stragglers_s_max = stragglers_s_max
+        self._clock_s = asyncio.get_running_loop().time
         self._contacts: dict[RegionId, Contact] = {}
         self._instances = Instances(silence_s=0)
         self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
@@ -130,7 +140,8 @@ class Link:
     def contact(self, region: RegionId) -> Contact:
         """The way to a region. The nodes of this one begin at different addresses."""
         if region not in self._contacts:
-            self._contacts[region] = Contact(sum(one < self._view.me for one in self._view.peers()))
+            slot = sum(one < self._view.me for one in self._view.peers())
+            self._contacts[region] = Contact(slot, self._stragglers_s_max)
         return self._contacts[region]
 
     def is_up(self, region: RegionId) -> bool:
@@ -165,6 +176,23 @@ class Link:
         self._check(region, dialled)
         return reply
 
+    async def carry(self, region: RegionId, request: Request[R], lane: Lane, size_bytes: int) -> R:
+        """`call` for a request that the window has admitted. States get `stragglers_s_max`."""
+        contact, sent_s = self.contact(region), self._clock_s()
+        flight = contact.window.sent(lane, size_bytes)
+        try:
+            timeout_s = self._stragglers_s_max if request.is_write else CALL_S_MAX
+            reply = await self.call(region, request, timeout_s)
+        except PeerLost:
+            contact.window.lost(flight)
+            raise
+        finally:
+            contact.window.ended(flight)
+        contact.carried += 1
+        there_s = getattr(reply, "took_ms", 0) / 1000  # a slow disk is no reason to send less
+        contact.window.arrived(flight, self._clock_s() - sent_s - there_s)
+        return reply
+
     def _check(self, region: RegionId, dialled: NodeId) -> None:
         answered, node = self._greeter.answered.get(dialled, (region, ""))
         if refusal := self._greeter.refusal(region, node):
@@ -176,16 +204,21 @@ class Link:
     async def ping(self, region: RegionId) -> Pong | None:
         """Ask the contact of a linked region how it stands. If that fails, turn to the next."""
         contact, dialled = self.contact(region), self._name(region)
+        carried = contact.carried
         try:
             if dialled not in self._peers.connected:
                 await self._peers.dialled(dialled)
-            timeout_s = min(PING_S_MAX + contact.sending_bytes / BYTES_PER_S_MIN, CALL_S_MAX)
+            timeout_s = min(PING_S_MAX + contact.window.flying_bytes / BYTES_PER_S_MIN, CALL_S_MAX)
+            sent_s = self._clock_s()
             pong = await self.call(region, RegionPing(), timeout_s)
         except DynamoError as error:
-            contact.problem = str(error)
-            self._turn(region)
+            is_busy = contact.carried > carried and dialled in self._peers.connected
+            if not (is_busy and isinstance(error, PeerLost)):
+                contact.problem = str(error)
+                self._turn(region)
             return None
         contact.problem = ""
+        contact.window.pinged(self._clock_s() - sent_s)
         contact.pings_apart = contact.pings_apart + 1 if pong.is_apart else 0
         if contact.pings_apart >= PINGS_APART_MAX:
             self._turn(region)

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -31,6 +31,7 @@ from dynamo.node.calls import call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.channels import Channels
+from dynamo.node.regions.reporting import Reporting
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionFlush, RegionShares
 from dynamo.rpc.regions.wire import RegionWire
@@ -59,9 +60,8 @@ class Operating(Part):
         rng: random.Random,
         cluster: ClusterConfig,
         config: NodeConfig,
-        report: Callable[[], Regions],
+        reporting: Reporting,
     ) -> None:
-        """`report` is that of this node alone."""
         self._around = around
         self._view = around.view
         self._channels = channels
@@ -69,7 +69,7 @@ class Operating(Part):
         self._rng = rng
         self._cluster = cluster
         self._address = config.link_port and Address(config.advertised_rpc.host, config.link_port)
-        self._report = report
+        self._report = partial(reporting.report, names_keys=True)
 
     def handlers(self) -> Handlers:
         return {ReadProspect: answered_by(self._prospect)}

@@ -3,18 +3,22 @@
 The queue is for speed, and has only names. A state is read in the turn in which it is sent, since
 no old state may be kept in memory (`node/tombstones/collector.py`). Whatever the queue loses puts
 the outbox in *doubt*, until a comparison has shown that the region has it (`flushing.py`).
+A key that exceeds the window of the link is handed to `large_keys.py`.
 """
 
 import asyncio
 import math
+import random
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.regions.book import RegionId
-from dynamo.errors import DynamoError, PeerLost
+from dynamo.errors import DynamoError
+from dynamo.node.regions.large_keys import LargeKeys
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.tasks import Tasks, woken
+from dynamo.node.regions.window import Lane
+from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
 
@@ -22,9 +26,12 @@ LINGER_S: Final = 0.008
 """The writes of so long share a message."""
 
 PAGES_MAX: Final = 32
-"""On their way at once: 25,000 keys a second at a round trip of 80 ms. Fewer after a timeout."""
+"""On their way at once: 25,000 keys a second at a round trip of 80 ms."""
 
 RETRY_S: Final = 0.5
+
+LARGE_KEYS_MAX: Final = 8192
+"""That wait at once. Comparisons find the others later."""
 
 _KEY_BYTES: Final = 256
 """A longer name counts as several keys, so that the queue's memory is bounded."""
@@ -37,12 +44,23 @@ class Outbox:
         keys_max: the size of the queue.
         doubted: set while it is in doubt.
         problem: why a page has last failed.
+        large: the keys that do not go in pages.
     """
 
-    def __init__(self, around: Surroundings, origin: bytes, region: RegionId, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        around: Surroundings,
+        origin: bytes,
+        region: RegionId,
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> None:
         self.keys_max = 0
         self.doubted = asyncio.Event()
         self.problem = ""
+        self.large = LargeKeys(around, origin, region, tasks, rng)
+        self.large.on_loss = lambda since_s: self.doubt(since_s, self._clock_s())
+        self._window = around.link.contact(region).window
         self._around = around
         self._origin = origin
         self._region = region
@@ -51,20 +69,21 @@ class Outbox:
         self._queue: OrderedDict[bytes, float] = OrderedDict()  # with the time of the oldest write
         self._load = 0
         self._flying: dict[object, float] = {}  # pages, likewise
-        self._pages_max = PAGES_MAX
         self._wake = asyncio.Event()
         self._doubt_since_s = self._doubt_until_s = math.inf
         self.doubt(-math.inf, self._clock_s())  # an earlier process may have left anything
 
     def __len__(self) -> int:
-        return len(self._queue)
+        return len(self._queue) + len(self.large)
 
     @property
     def lag_s(self) -> float:
         """The age of the oldest write that may not have arrived; infinite if that is unknown."""
         now_s = self._clock_s()
         queued_s = next(iter(self._queue.values()), now_s)
-        return now_s - min(queued_s, self._doubt_since_s, *self._flying.values())
+        return now_s - min(
+            queued_s, self._doubt_since_s, self.large.since_s, *self._flying.values()
+        )
 
     def note(self, key: bytes) -> None:
         """An encoded key was written on this node."""
@@ -101,8 +120,8 @@ class Outbox:
             await asyncio.sleep(RETRY_S)
             self._wake.set()
             return
-        while self._queue and len(self._flying) < self._pages_max:
-            page = [self._queue.popitem(last=False) for _ in range(min(len(self), KEYS_MAX))]
+        while self._queue and len(self._flying) < PAGES_MAX:
+            page = [self._queue.popitem(last=False) for _ in range(min(len(self._queue), KEYS_MAX))]
             self._load -= sum(1 + len(key) // _KEY_BYTES for key, _ in page)
             self._flying[name := object()] = page[0][1]
             self._tasks.spawn(self._send_queued(name, [key for key, _ in page]), "a page of keys")
@@ -110,7 +129,7 @@ class Outbox:
     async def _send_queued(self, name: object, keys: list[bytes]) -> None:
         is_sent = False
         try:
-            is_sent = await self.send(keys)
+            is_sent = await self.send(keys, lane=Lane.QUEUE, since_s=self._flying[name])
         finally:
             since_s = self._flying.pop(name)
             if not is_sent:
@@ -118,60 +137,63 @@ class Outbox:
             if self._queue:
                 self._wake.set()
 
-    @property
-    def pages_max(self) -> int:
-        """How many pages the link seems to take at once."""
-        return self._pages_max
+    async def send(self, keys: Sequence[bytes], *, lane: Lane, since_s: float) -> bool:
+        """Send what this node holds of up to `KEYS_MAX` keys, which were written since a time.
 
-    async def send(self, keys: Sequence[bytes], *, is_paced: bool = False) -> bool:
-        """Send what this node holds of up to `KEYS_MAX` keys. Returns whether all have arrived."""
-        around, is_whole = self._around, True
+        Returns whether each has arrived, or waits among the large keys.
+        """
+        around, is_whole, is_paced = self._around, True, lane is Lane.COMPARISON
+        if is_paced:  # each comparison finds these again, and need not read them
+            for key in filter(self.large.__contains__, keys):
+                self.large.again(key, since_s)
+            keys = [key for key in keys if key not in self.large]
         while keys:
-            if around.objects.fetcher.is_needed:
-                fetched = asyncio.Event()
-                around.objects.prefetch(keys, around.page_bytes_max, fetched.set)
-                await woken(fetched, around.stragglers_s_max)
+            await around.prefetch(keys)
+            await self._window.admit(lane)
             if not around.is_open(self._origin, self._region, keys):
                 return False
-            page, taken = self._read(keys)
-            keys = keys[taken:]
-            is_whole &= await self._put(page, is_paced) and len(page.keys) == taken
+            states, page = self._read(keys), RegionPut(self._origin, [], [])
+            keys = keys[len(states) :]
+            for key, state in states.items():
+                if len(state) > self._window.size_bytes:
+                    is_whole &= self._hand_over(key, len(state), since_s, is_paced)
+                elif state:
+                    self.large.shrunk(key)
+                    page.keys.append(key)
+                    page.states.append(state)
+            is_whole &= all(states.values())
+            del states
+            is_whole &= await self._put(page, lane)
         return is_whole
 
-    def _read(self, keys: Sequence[bytes]) -> tuple[RegionPut, int]:
-        """A page of the first keys, without those that are not held; and how many it stands for."""
-        page, room_bytes = RegionPut(self._origin, [], []), self._around.page_bytes_max
-        for taken, key in enumerate(keys):
-            try:
-                state = self._around.objects.newest(key)
-            except DynamoError:  # another replica has it
-                continue
-            if state:
-                room_bytes -= len(key) + len(state)
-                if room_bytes < 0 and page.keys:
-                    return page, taken
-                page.keys.append(key)
-                page.states.append(state)
-        return page, len(keys)
+    def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """The states of as many of the first keys as make a page; b"" for those not held."""
+        states: dict[bytes, bytes] = {}
+        free_bytes = self._around.page_bytes(self._region)
+        for key in keys:
+            state = self._around.state_of(key)
+            free_bytes -= len(key) + len(state)
+            if free_bytes < 0 and states:
+                break
+            states[key] = state
+        return states
 
-    async def _put(self, page: RegionPut, is_paced: bool) -> bool:
+    def _hand_over(self, key: bytes, size_bytes: int, since_s: float, is_paced: bool) -> bool:
+        if key in self.large:
+            self.large.again(key, since_s)
+        elif len(self.large) < LARGE_KEYS_MAX:
+            self.large.add(key, size_bytes, since_s, is_paced=is_paced)
+        else:
+            self.problem = "many large keys are still on their way"
+        return key in self.large
+
+    async def _put(self, page: RegionPut, lane: Lane) -> bool:
         if not page.keys:
+            await asyncio.sleep(0)  # a large state was read
             return True
-        around, size_bytes = self._around, sum(map(len, page.states))
-        contact = around.link.contact(self._region)
-        contact.sending_bytes += size_bytes
         try:
-            await around.link.call(self._region, page, around.stragglers_s_max)
+            await self._around.put(self._region, page, lane, is_paced=lane is Lane.COMPARISON)
         except DynamoError as error:
-            around.counts.pages_failed += 1
             self.problem = str(error)
-            if isinstance(error, PeerLost):
-                self._pages_max = max(self._pages_max // 2, 1)
             return False
-        finally:
-            contact.sending_bytes -= size_bytes
-        self._pages_max = min(self._pages_max + 1, PAGES_MAX)
-        around.counts.keys_sent += len(page.keys)
-        if is_paced:
-            await around.pause_after(page.states)
         return True

@@ -6,7 +6,7 @@ are kept and nothing is queued again: comparisons bring a state to a replica tha
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError
@@ -15,7 +15,7 @@ from dynamo.node.part import Asked
 from dynamo.node.regions.quorums import Quorum, quorum_of, too_few
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.regions import RegionPut
+from dynamo.rpc.messages.regions import RegionPut, Stored
 from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts
 
 
@@ -40,8 +40,14 @@ def receive(around: Surroundings, page: RegionPut, asked: Asked) -> None:
     if not positions:
         raise too_few(around.book.name)
     around.counts.received[page.origin] += len(page.keys)
-    storing = _Storing(around.book.name, dict(positions), quorums, asked)
-    timeout_s, epoch = asked.deadline_s - around.clock_s(), view.ring.epoch
+    began_s, is_timed = around.clock_s(), page.is_timed
+
+    def on_end(is_stored: bool) -> None:
+        done = Stored(around.ms_since(began_s)) if is_timed else DONE
+        asked.respond(done if is_stored else too_few(around.book.name))
+
+    storing = _Storing(dict(positions), quorums, on_end)
+    timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
         if len(those) == 1:  # it may be large
@@ -56,12 +62,14 @@ class _Storing:
     """Collects the confirmations of a page, until each key has its quorum."""
 
     def __init__(
-        self, region: str, positions: dict[NodeId, list[int]], quorums: list[Quorum], asked: Asked
+        self,
+        positions: dict[NodeId, list[int]],
+        quorums: list[Quorum],
+        on_end: Callable[[bool], None],
     ) -> None:
-        self._region = region
         self._positions = positions
         self._open = {at: (quorum, set[NodeId]()) for at, quorum in enumerate(quorums)}
-        self._asked: Asked | None = asked
+        self._on_end: Callable[[bool], None] | None = on_end
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         those = self._positions.pop(node)
@@ -72,6 +80,6 @@ class _Storing:
                 holders.add(node)
                 if quorum.is_met_by(holders):
                     del self._open[position]
-        if self._asked is not None and not (self._open and self._positions):
-            asked, self._asked = self._asked, None
-            asked.respond(too_few(self._region) if self._open else DONE)
+        if self._on_end is not None and not (self._open and self._positions):
+            on_end, self._on_end = self._on_end, None
+            on_end(not self._open)

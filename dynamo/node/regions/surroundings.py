@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import Book, RegionId, Share
@@ -15,9 +17,12 @@ from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.pacing import Pacer
 from dynamo.node.regions.link import Link
+from dynamo.node.regions.window import Lane
 from dynamo.node.stores import Stores
 from dynamo.node.sync.pulling import state_units
+from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
+from dynamo.rpc.messages.regions import RegionPut
 from dynamo.storage.objects import ObjectStore
 
 
@@ -86,6 +91,47 @@ class Surroundings:
     def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
         """Whether a region can be reached, and may be told of these keys of a share."""
         return self.book.may_cross(origin, region, keys) and self.link.is_up(region)
+
+    def ms_since(self, at_s: float) -> int:
+        """The time since an instant of the loop's clock."""
+        return int(1000 * (self.clock_s() - at_s))
+
+    async def prefetch(self, keys: Sequence[bytes]) -> None:
+        """Wait until reading the first of these keys does not block the loop."""
+        if self.objects.fetcher.is_needed:
+            fetched = asyncio.Event()
+            self.objects.prefetch(keys, self.page_bytes_max, fetched.set)
+            await woken(fetched, self.stragglers_s_max)
+
+    def state_of(self, key: bytes) -> bytes:
+        """The newest own state of an encoded key; b"" if only other replicas have it."""
+        try:
+            return self.objects.newest(key) or b""
+        except DynamoError:
+            return b""
+
+    def page_bytes(self, region: RegionId, *, is_paced: bool = False) -> int:
+        """The size of a message to a region. If paced, it is at most one second's worth."""
+        size_bytes = min(self.link.contact(region).window.size_bytes // 2, self.page_bytes_max)
+        return min(size_bytes, (self.bytes_per_s_max if is_paced else 0) or size_bytes)
+
+    async def put(self, region: RegionId, page: RegionPut, lane: Lane, *, is_paced: bool) -> None:
+        """Send states that were read in this turn of the loop, until their quorums have them.
+
+        Raises:
+            DynamoError: the region has not confirmed that.
+        """
+        if not self.is_open(page.origin, region, page.keys):
+            raise NotReady("the link is closed")
+        size_bytes = sum(map(len, (*page.keys, *page.states)))
+        try:
+            await self.link.carry(region, replace(page, is_timed=True), lane, size_bytes)
+        except DynamoError:
+            self.counts.pages_failed += 1
+            raise
+        self.counts.keys_sent += len(page.keys)
+        if is_paced:
+            await self.pause_after(page.states)
 
     async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
         """Ask all nodes of this region the same; see `ask_each`."""

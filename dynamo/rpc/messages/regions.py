@@ -32,6 +32,8 @@ class Pong(Reply):
         delivered_ms: the asker has all that was acknowledged there before this instant; 0 if none.
         mark: the highest that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
+        now_ms: the time by which values expire there.
+        offer: a hash of the contact's `SharesHeld`.
     """
 
     origins: Items[bytes]
@@ -39,6 +41,8 @@ class Pong(Reply):
     delivered_ms: int
     mark: int
     is_apart: bool
+    now_ms: int = 0
+    offer: bytes = b""
 
 
 @request(160, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
@@ -53,10 +57,12 @@ class SharesHeld(Reply):
     Attributes:
         shares: each an encoded `Share`.
         gone: the nodes that the region has removed.
+        authority: as on a card that the contact would make now.
     """
 
     shares: Items[bytes]
     gone: Items[str]
+    authority: str = ""
 
 
 @request(161, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
@@ -64,13 +70,59 @@ class RegionShares(Request[SharesHeld]):
     """Asks what a region shares with the asker."""
 
 
+@reply(200)
+class Stored(Reply):
+    """A write quorum has each key. The region took so long for that, apart from the link."""
+
+    took_ms: int
+
+
 @request(162, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
-class RegionPut(Request[Done]):
-    """Merges states into their primaries. Answered once a write quorum has each."""
+class RegionPut(Request[Done | Stored]):
+    """Merges states into their primaries. The answer may be `Stored` only if `is_timed`."""
 
     origin: bytes
     keys: Items[bytes]
     states: Items[bytes]
+    is_timed: bool = False
+
+
+@reply(201)
+class Assembled(Reply):
+    """How far a large state has arrived.
+
+    Attributes:
+        size_bytes: from its start. After the last piece, a write quorum has it.
+        is_taken: another node is sending the key, so the piece was dropped.
+        took_ms: as in `Stored`.
+    """
+
+    size_bytes: int
+    is_taken: bool = False
+    took_ms: int = 0
+
+
+@request(202, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
+class RegionPiece(Request[Assembled]):
+    """A piece of a large state (`node/regions/pieces.py`). The contact passes it on.
+
+    Attributes:
+        origin: the share.
+        key: encoded.
+        sender: a number that no other sender has.
+        checksum: of the whole state.
+        size_bytes: of the whole state.
+        offset: where the piece begins.
+        data: the piece.
+    """
+
+    origin: bytes
+    key: bytes
+    sender: int
+    checksum: bytes
+    size_bytes: int
+    offset: int
+    data: bytes
 
 
 @request(163, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)

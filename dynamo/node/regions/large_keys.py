@@ -1,0 +1,238 @@
+"""Sends the keys whose states exceed the window of the link, so that small ones need not wait.
+
+A key stays here until it has arrived. Keys of about the same size go one after the other, and keys
+of other sizes beside them. From level 4 on a state goes in pieces (`pieces.py`). Before that it
+goes whole, and must cross within `stragglers_s_max`. After a failure both the key and its sender
+pause at random, the key for longer each time, so that the nodes that share a link take turns.
+"""
+
+import asyncio
+import math
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from dynamo.core.ids import decode_key
+from dynamo.core.regions.book import RegionId
+from dynamo.core.reports.regions import SlowKey
+from dynamo.errors import DynamoError, PeerLost
+from dynamo.node.regions import pieces
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.regions.window import Lane
+from dynamo.node.tasks import Tasks
+from dynamo.rpc.messages.regions import RegionDigests, RegionPut
+from dynamo.rpc.messages.replicas import KEYS_MAX
+from dynamo.storage.tree_index import state_digest
+
+RETRY_S: Final = 1.0
+DOUBLINGS_MAX: Final = 5
+"""Of the pause of a key that fails again and again."""
+
+SLOW_S: Final = 10.0
+"""After so long, the status names a key."""
+
+
+@dataclass(slots=True)
+class _Waiting:
+    """A key that the region may lack.
+
+    Attributes:
+        size_bytes: of its state, when that was last read.
+        since_s: the time of its oldest write that may not have arrived.
+        is_paced: a comparison has found it.
+        again_s: the time of its oldest write after the state was last read.
+        due_s: it is not tried before this time.
+        failures: the attempts in a row that have failed without progress.
+        problem: why the last of these has failed.
+        arrived_bytes: by the end of the last attempt.
+        transfer: the current attempt, if it goes in pieces.
+    """
+
+    size_bytes: int
+    since_s: float
+    is_paced: bool
+    again_s: float = math.inf
+    due_s: float = 0.0
+    failures: int = 0
+    problem: str = ""
+    arrived_bytes: int = 0
+    transfer: pieces.Transfer | None = None
+
+
+class LargeKeys:
+    """The large keys of one share that one region may lack.
+
+    Attributes:
+        losses: counts the keys that this node did not hold any more when it was their turn.
+        on_loss: called with the time of the oldest write of each of them.
+    """
+
+    def __init__(
+        self,
+        around: Surroundings,
+        origin: bytes,
+        region: RegionId,
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> None:
+        self.losses = 0
+        self.on_loss: Callable[[float], None] = lambda _since_s: None
+        self._around = around
+        self._origin = origin
+        self._region = region
+        self._contact = around.link.contact(region)
+        self._tasks = tasks
+        self._rng = rng
+        self._sender = rng.getrandbits(63)
+        self._keys: dict[bytes, _Waiting] = {}
+        self._by_size: dict[int, dict[bytes, _Waiting]] = {}
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._keys
+
+    @property
+    def since_s(self) -> float:
+        """The time of the oldest write that waits here; infinite without one."""
+        return min((one.since_s for one in self._keys.values()), default=math.inf)
+
+    def slowest(self) -> SlowKey | None:
+        """The key that has waited longest, if that is long."""
+        key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
+        if key is None or self._around.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
+            return None
+        bucket_type, bucket, name = (one.decode(errors="replace") for one in decode_key(key))
+        return SlowKey(
+            bucket=f"{bucket_type}/{bucket}",
+            key=name,
+            size_bytes=waiting.size_bytes,
+            arrived_bytes=(waiting.transfer or waiting).arrived_bytes,
+            waited_ms=self._around.ms_since(waiting.since_s),
+            problem=waiting.problem,
+        )
+
+    def add(self, key: bytes, size_bytes: int, since_s: float, *, is_paced: bool) -> None:
+        """Send an encoded key that is not here yet, and was written at this time."""
+        size_class = size_bytes.bit_length() // 3
+        if size_class not in self._by_size:
+            self._tasks.spawn(self._send_all(size_class), "large keys for a region")
+        self._keys[key] = _Waiting(size_bytes, since_s, is_paced)
+        self._by_size.setdefault(size_class, {})[key] = self._keys[key]
+
+    def again(self, key: bytes, since_s: float) -> None:
+        """A key that is here may have been written at this time."""
+        waiting = self._keys[key]
+        waiting.since_s = min(waiting.since_s, since_s)
+        waiting.again_s = min(waiting.again_s, since_s)
+
+    def shrunk(self, key: bytes) -> None:
+        """A key has a small state now, so its large one need not arrive."""
+        if waiting := self._keys.get(key):
+            waiting.size_bytes = waiting.failures = waiting.due_s = 0
+            if waiting.transfer:
+                waiting.transfer.is_wanted = False
+
+    async def _send_all(self, size_class: int) -> None:
+        keys = self._by_size[size_class]
+        try:
+            while keys:
+                # All shares take turns, which bounds the states in memory.
+                async with self._contact.turns[size_class]:
+                    due = [*self._due(keys)]
+                    pauses_s = await asyncio.gather(*(self._try(key, keys) for key in due))
+                await asyncio.sleep(max(pauses_s, default=RETRY_S / 2))
+        finally:
+            for key in self._by_size.pop(size_class):  # only after a bug, or at the end
+                self._lose(key)
+
+    def _due(self, keys: dict[bytes, _Waiting]) -> Iterator[bytes]:
+        """The next key, and as many more as fit the window, which may have grown."""
+        now_s, free_bytes, count = self._around.clock_s(), self._contact.window.size_bytes, 0
+        for key, one in keys.items() if self._around.is_open(self._origin, self._region) else ():
+            if one.due_s <= now_s:
+                free_bytes, count = free_bytes - one.size_bytes, count + 1
+                if count > KEYS_MAX or (free_bytes < 0 and count > 1):
+                    return
+                yield key
+
+    async def _try(self, key: bytes, keys: dict[bytes, _Waiting]) -> float:
+        """Make one attempt, and put the key last. Returns how long its sender should pause."""
+        waiting, began_s = keys[key], self._around.clock_s()
+        try:
+            await self._send(key, waiting)
+            pause_s = 0.0
+        except DynamoError as error:
+            pause_s = self._failed(waiting, error, self._around.clock_s() - began_s)
+        waiting.transfer = None
+        del keys[key]
+        if waiting.since_s == math.inf:
+            del self._keys[key]
+        elif key in self._keys:
+            keys[key] = waiting
+        return pause_s
+
+    def _failed(self, waiting: _Waiting, error: DynamoError, took_s: float) -> float:
+        around, transfer = self._around, waiting.transfer
+        if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
+            waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
+            return RETRY_S
+        pause_s, waiting.problem = RETRY_S, str(error)
+        if isinstance(error, PeerLost) and around.view.level < pieces.LEVEL:
+            pause_s = max(took_s, RETRY_S)
+            waiting.problem = (
+                f"it does not cross within stragglers_s_max; from level {pieces.LEVEL} on, it goes"
+                " in pieces (`dynamo cluster upgrade`)"
+            )
+        backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
+        waiting.failures, waiting.due_s = waiting.failures + 1, around.clock_s() + backoff * pause_s
+        return self._rng.uniform(0, 3 * pause_s)
+
+    async def _send(self, key: bytes, waiting: _Waiting) -> None:
+        around, window = self._around, self._contact.window
+        await around.prefetch([key])
+        has_it = waiting.size_bytes > window.size_bytes and await self._has_it(key, waiting)
+        if not has_it:
+            await window.admit(Lane.LARGE)
+            if not (state := self._read(key, waiting)):
+                self._lose(key)
+                return
+            if len(state) <= window.size_bytes or around.view.level < pieces.LEVEL:
+                page = RegionPut(self._origin, [key], [state])
+                await around.put(self._region, page, Lane.LARGE, is_paced=waiting.is_paced)
+            else:
+                first = pieces.first_piece(self._origin, key, state, self._sender)
+                waiting.transfer = pieces.Transfer(around, self._region, first, state)
+                is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
+                # Another node may wait for its turn with this key, and asks again within this time.
+                waiting.due_s = around.clock_s() + (3 if is_sent else 1) * RETRY_S
+                if not is_sent:
+                    return
+                around.counts.keys_sent += 1
+        waiting.since_s = waiting.again_s
+        waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
+
+    def _read(self, key: bytes, waiting: _Waiting) -> bytes:
+        """The state of a key; b"" if only other replicas have it."""
+        state = self._around.state_of(key)
+        waiting.size_bytes, waiting.again_s = len(state), math.inf
+        return state
+
+    async def _has_it(self, key: bytes, waiting: _Waiting) -> bool:
+        """Whether a quorum there has the current state, as from another node of this region."""
+        digest = state_digest(key, self._read(key, waiting))
+        if not (digest and self._around.is_open(self._origin, self._region, [key])):
+            return False
+        try:
+            held = await self._around.link.call(
+                self._region, RegionDigests(self._origin, "", [key])
+            )
+        except DynamoError:  # also from release 0.3.0, which cannot tell
+            return False
+        return held.digests == [digest]
+
+    def _lose(self, key: bytes) -> None:
+        self.losses += 1
+        self.on_loss(self._keys.pop(key).since_s)

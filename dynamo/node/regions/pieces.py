@@ -1,0 +1,211 @@
+"""Carries one large state to another region in pieces, however long that takes. Level 4.
+
+The contact passes each piece to the key's first reachable primary, which keeps it in memory. So a
+transfer goes on where it was cut off, and two nodes do not send the same key at the same time.
+
+Why an old state cannot arrive after a collection (`node/tombstones/collector.py`):
+
+1. Pieces have no effect, except the last one. That has the time limit of any message.
+2. When the sender reads the state, and before each piece, it records the key like a removed value.
+   It gives the state up if two records are more than one wait apart.
+3. If the state is stale, it was read before the sender answered the last round. The key is
+   collected only if the sender has no record since the first round, two waits earlier. So by step 2
+   its last piece was sent before the first round, and has had its effect before the last.
+"""
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Final
+
+from mmh3 import mmh3_x64_128_digest as checksum_of
+from msgspec.structs import replace
+
+from dynamo.core.ids import NodeId
+from dynamo.core.regions.book import RegionId
+from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
+from dynamo.node.regions.proof import settle_s
+from dynamo.node.regions.quorums import quorum_of, too_few
+from dynamo.node.regions.receiving import receive
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.node.regions.window import Lane
+from dynamo.rpc.messages.base import Reply
+from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
+
+LEVEL: Final = RegionPiece.level
+
+PIECES_MAX: Final = 32
+"""Of one state, on their way at once."""
+
+KEPT_S: Final = 300.0
+"""How long the receiver keeps an incomplete state after its last piece."""
+
+STATES_MAX: Final = 1024
+"""Incomplete ones at a receiver."""
+
+
+class Transfer:
+    """One attempt to send a state that was read in this turn of the loop.
+
+    Attributes:
+        arrived_bytes: how much of it the other region has.
+        is_wanted: cleared to end the attempt.
+    """
+
+    def __init__(
+        self, around: Surroundings, region: RegionId, first: RegionPiece, state: bytes
+    ) -> None:
+        """`first` has no data, and asks where to go on."""
+        self.arrived_bytes = 0
+        self.is_wanted = True
+        self._around = around
+        self._region = region
+        self._first = first
+        self._state = state
+        self._offset = 0
+        self._problems: list[str] = []
+        self._recorded_s = around.clock_s()
+        around.stores.watch.removed_key(first.key)
+
+    async def run(self, *, is_paced: bool) -> bool:
+        """Send the state until its quorum has it. False if another node is sending the key.
+
+        Raises:
+            DynamoError: a piece has failed.
+        """
+        if (assembled := await self._send(self._first)).is_taken:
+            return False
+        self._offset = self.arrived_bytes = min(max(assembled.size_bytes, 0), len(self._state) - 1)
+        await asyncio.gather(*(self._send_pieces(is_paced) for _ in range(PIECES_MAX)))
+        if self._problems:
+            raise NotReady(self._problems[0])
+        return True
+
+    async def _send_pieces(self, is_paced: bool) -> None:
+        around = self._around
+        while True:
+            await around.link.contact(self._region).window.admit(Lane.LARGE)
+            if self._problems or self._offset == len(self._state):
+                return
+            offset, size_bytes = self._offset, around.page_bytes(self._region, is_paced=is_paced)
+            data = self._state[offset : offset + size_bytes]
+            self._offset += len(data)
+            try:
+                if (await self._send(replace(self._first, offset=offset, data=data))).is_taken:
+                    raise NotReady("another node has taken it over")
+            except DynamoError as error:
+                self._problems.append(str(error))
+                return
+            self.arrived_bytes = max(self.arrived_bytes, offset + len(data))
+            if is_paced:
+                await around.pause_after([data])
+
+    async def _send(self, piece: RegionPiece) -> Assembled:
+        around, now_s = self._around, self._around.clock_s()
+        if not self.is_wanted or now_s > self._recorded_s + settle_s(around.stragglers_s_max):
+            raise NotReady("the state must be read again")
+        if not around.is_open(piece.origin, self._region, [piece.key]):
+            raise NotReady("the link is closed")
+        self._recorded_s = now_s
+        around.stores.watch.removed_key(piece.key)
+        size_bytes = len(piece.key) + len(piece.data)
+        return await around.link.carry(self._region, piece, Lane.LARGE, size_bytes)
+
+
+def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPiece:
+    """The piece without data that begins a transfer."""
+    return RegionPiece(origin, key, sender, checksum_of(state), len(state), 0, b"")
+
+
+@dataclass(slots=True)
+class _Incoming:
+    """A state of which some pieces have arrived."""
+
+    checksum: bytes
+    size_bytes: int
+    sender: int = 0
+    heard_s: float = 0.0
+    data: bytearray = field(default_factory=bytearray)
+
+
+class Assembling(Part):
+    """Puts the pieces of states together, and has their primaries merge them."""
+
+    def __init__(self, around: Surroundings) -> None:
+        self._around = around
+        self._incoming: dict[bytes, _Incoming] = {}
+
+    def handlers(self) -> Handlers:
+        return {RegionPiece: self._take}
+
+    def pass_on(self, piece: RegionPiece, asked: Asked) -> None:
+        """As the contact, hand a piece to the node that assembles its key."""
+        around, began_s = self._around, self._around.clock_s()
+        primaries = quorum_of(around.view, piece.key).primaries
+        node = next((one for one in primaries if one in around.view.reachable), None)
+        if node is None:
+            raise too_few(around.book.name)
+
+        def on_reply(_node: NodeId, reply: Assembled | DynamoError) -> None:
+            if isinstance(reply, DynamoError):
+                asked.respond(NotReady(f"{node} of {around.book.name}: {reply}"))
+            else:
+                asked.respond(replace(reply, took_ms=around.ms_since(began_s)))
+
+        around.send(node, piece, asked.deadline_s - began_s, on_reply)
+
+    def drop_idle(self, idle_s: float = KEPT_S) -> None:
+        """Free the states of which no piece has come for so long."""
+        since_s = self._around.clock_s() - idle_s
+        self._incoming = {k: one for k, one in self._incoming.items() if one.heard_s > since_s}
+
+    def _take(self, piece: RegionPiece, asked: Asked) -> None:
+        around, state = self._around, self._incoming.get(piece.key)
+        is_sent_now = state and around.clock_s() < state.heard_s + around.stragglers_s_max
+        if state and is_sent_now and state.sender != piece.sender:
+            asked.respond(Assembled(0, is_taken=True))
+            return
+        if state is None or (state.checksum, state.size_bytes) != (
+            piece.checksum,
+            piece.size_bytes,
+        ):
+            state = self._begin(piece)
+        end = piece.offset + len(piece.data)
+        if not 0 <= piece.offset <= len(state.data) or end > state.size_bytes:
+            raise NotReady("the earlier pieces of that state are missing")
+        state.sender, state.heard_s = piece.sender, around.clock_s()
+        state.data[piece.offset : end] = piece.data
+        if end < state.size_bytes:
+            asked.respond(Assembled(len(state.data)))
+            return
+        whole = bytes(state.data)
+        if checksum_of(whole) != piece.checksum:
+            del self._incoming[piece.key]
+            raise BadRequest("the pieces of a state do not match its checksum")
+
+        def stored(reply: Reply | DynamoError) -> None:
+            if isinstance(reply, DynamoError):  # the last piece can be sent again
+                asked.respond(reply)
+                return
+            if self._incoming.get(piece.key) is state:
+                del self._incoming[piece.key]
+            asked.respond(Assembled(end))
+
+        page = RegionPut(piece.origin, [piece.key], [whole])
+        receive(around, page, asked._replace(respond=stored))
+
+    def _begin(self, piece: RegionPiece) -> _Incoming:
+        if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
+            raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
+        self._incoming.pop(piece.key, None)
+        if not self._has_space(piece.size_bytes):
+            self.drop_idle(self._around.stragglers_s_max)
+        if not self._has_space(piece.size_bytes):
+            raise Overloaded("too many large keys are arriving at once")
+        return self._incoming.setdefault(piece.key, _Incoming(piece.checksum, piece.size_bytes))
+
+    def _has_space(self, size_bytes: int) -> bool:
+        taken_bytes = sum(one.size_bytes for one in self._incoming.values())
+        fits = not taken_bytes or taken_bytes + size_bytes <= INCOMING_BYTES_MAX
+        return fits and len(self._incoming) < STATES_MAX

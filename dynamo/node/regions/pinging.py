@@ -1,0 +1,101 @@
+"""Pings each linked region once a second, and takes up what it says of itself.
+
+The answer has its terms, its clock, and a hash of what it offers: its shares, its removed nodes and
+its authority. These are fetched when the hash changes.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.ids import is_node_id
+from dynamo.core.regions.book import RegionId, Share, decode_as
+from dynamo.errors import DynamoError
+from dynamo.node.regions.marks import Marking
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import Pong, RegionShares
+from dynamo.rpc.regions.wire import RegionWire
+
+PING_S: Final = 1.0
+
+GONE_MAX: Final = 1024
+
+
+@dataclass(slots=True)
+class Heard:
+    """What a region has last said of itself.
+
+    Attributes:
+        terms: of its shares with this region, by origin.
+        shares: those shares, likewise.
+        fetched_for: the hash of its offer, and the version of its card, at that time.
+        clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
+    """
+
+    terms: Mapping[bytes, bytes] = field(default_factory=dict)
+    shares: Mapping[bytes, Share] = field(default_factory=dict)
+    fetched_for: tuple[bytes, int] | None = None
+    clock_ahead_ms: int | None = None
+
+
+class Pinging:
+    """Pings the other regions.
+
+    Attributes:
+        heard: by region, for those that are pinged.
+    """
+
+    def __init__(
+        self,
+        around: Surroundings,
+        wire: RegionWire,
+        marking: Marking,
+        on_answer: Callable[[RegionId], None],
+    ) -> None:
+        self.heard: dict[RegionId, Heard] = {}
+        self._around = around
+        self._wire = wire
+        self._marking = marking
+        self._on_answer = on_answer
+
+    async def step(self, region: RegionId) -> None:
+        """Ping a region if it is linked, and pause."""
+        around, sent_s = self._around, self._around.clock_s()
+        pong = await around.link.ping(region) if region in around.book.linked else None
+        if pong is not None:
+            await self._take_up(region, pong, around.ms_since(sent_s))
+        await asyncio.sleep(PING_S if pong else PING_S / 2)
+
+    async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
+        around, facts, heard = self._around, self._around.view.regions, self.heard[region]
+        self._on_answer(region)
+        heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
+        # Its clock was read at some time during the ping, so a slow link shows no difference.
+        least_ms = pong.now_ms - around.cluster_ms()
+        heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
+        facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
+        shares = (one for one in around.book.shares.values() if region in one.among)
+        is_agreed = all(heard.terms.get(one.origin) == around.terms(one) for one in shares)
+        try:
+            self._marking.remember(region, pong.mark)
+            current = pong.offer, around.book.regions[region].version
+            if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
+                await self._fetch_offer(region)
+                heard.fetched_for = current
+        except DynamoError:  # the next ping tries again
+            return
+
+    async def _fetch_offer(self, region: RegionId) -> None:
+        around = self._around
+        held = await around.link.call(region, RegionShares())
+        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        self.heard[region].shares = {share.origin: share for share in shares}
+        known = around.book.regions[region]
+        known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
+        card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))
+        if card != known.card:
+            known = replace(known, card=card, version=known.version + 1)
+        around.view.learn(around.book.with_region(known).to_fact())

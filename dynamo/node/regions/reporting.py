@@ -1,0 +1,169 @@
+"""How the regions and shares stand, as this node alone sees them: its report and its metrics."""
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.ids import Bucket
+from dynamo.core.regions.book import RegionId, Share
+from dynamo.core.regions.changes import fixed_in
+from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
+from dynamo.node.part import Part
+from dynamo.node.regions.channels import Channels
+from dynamo.node.regions.large_keys import SLOW_S
+from dynamo.node.regions.pinging import Heard
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.regions.wire import RegionWire
+
+
+class Reporting(Part):
+    """Reports on the regions."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        channels: Channels,
+        heard: Mapping[RegionId, Heard],
+        wire: RegionWire,
+        dead_keys: Callable[[Share], int],
+    ) -> None:
+        self._around = around
+        self._view = around.view
+        self._channels = channels
+        self._heard = heard
+        self._wire = wire
+        self._dead_keys = dead_keys
+        self._started_s = around.clock_s()
+
+    def report(self, *, names_keys: bool = False) -> Regions:
+        """How the regions stand. The name of a key may be a secret, so it is usually left out."""
+        book = self._around.book
+        regions = sorted(map(self._status_of, book.regions), key=lambda one: (one.name, one.state))
+        shares = [*map(self._share_status, book.shares.values())]
+        report = Regions(name=book.name, regions=regions, shares=shares)
+        return report if names_keys else report.without_keys()
+
+    def _status_of(self, region: RegionId) -> RegionStatus:
+        around, channels = self._around, self._channels.to(region)
+        known, lag_s = around.book.regions[region], self._channels.lag_s(region)
+        compared = [channel.comparing.compared_s for channel in channels]
+        ago_ms = [None if at_s is None else around.ms_since(at_s) for at_s in compared]
+        until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
+        status = RegionStatus(
+            name=known.card.name,
+            state=known.state,
+            problem=around.link.contact(region).problem if known.state == "linked" else "",
+            lag_ms=None if lag_s == math.inf else math.ceil(1000 * lag_s),
+            queued_keys=sum(len(channel.outbox) for channel in channels),
+            compared_ms_ago=worst(ago_ms) if ago_ms else None,
+            authority_left_s=until_s and until_s - around.cluster_ms() // 1000,
+        )
+        if not around.link.is_up(region):
+            return status
+        obstacles = (one.flushing.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
+        return replace(
+            status,
+            waits_for=max(obstacles, default=""),
+            slow_key=slowest(channel.outbox.large.slowest() for channel in channels),
+            clock_ahead_ms=self._heard[region].clock_ahead_ms,
+        )
+
+    def _problem_with(self, share: Share, region: RegionId) -> str:
+        around = self._around
+        if not around.link.is_up(region):
+            return ""
+        terms, name = self._heard[region].terms.get(share.origin), around.book.name_of(region)
+        if terms is None:
+            return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
+        if terms == around.terms(share):
+            return ""
+        theirs = self._heard[region].shares.get(share.origin, share)
+        if (share.claims, theirs.claims) == (around.book.me, region):
+            return (
+                f"both {around.book.name} and {name} decide its claims, so a lock can have two"
+                " holders: share it with the other's name as --claims in one of them"
+            )
+        return f"{name} has other regions, pauses or claims for it: run the same commands there"
+
+    def _own_problem(self, share: Share) -> str:
+        """Requests cannot change how a share treats conflicts, but the settings can."""
+        properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
+        if properties and fixed_in(properties) == (share.conflicts, share.datatype):
+            return ""
+        name = self._around.book.name
+        return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
+
+    def _share_status(self, share: Share) -> ShareStatus:
+        book, others = self._around.book, self._around.book.others(share)
+        bucket_type, bucket = share.names
+        return ShareStatus(
+            bucket_type=bucket_type,
+            bucket=bucket,
+            among=sorted(map(book.name_of, (book.me, *others))),
+            claims=book.name_of(share.claims),
+            stage=("joining", "filling", "serving")[share.stage - 1],
+            problem=self._own_problem(share)
+            or max((self._problem_with(share, region) for region in others), default=""),
+            keys_received=self._around.counts.received[share.origin],
+            dead_keys=self._dead_keys(share),
+            deletes="win" if share.deletes_win else "lose",
+            other_deletes=sorted(
+                book.name_of(region)
+                for region, heard in self._heard.items()
+                if region in others
+                and heard.shares.get(share.origin, share).deletes_win != share.deletes_win
+            ),
+        )
+
+    def figures(self) -> Sequence[Figure]:
+        around, counts, report = self._around, self._around.counts, self.report
+
+        def lag_s() -> float:
+            worst_s = max(map(self._channels.lag_s, around.book.linked), default=0.0)
+            return round(min(worst_s, around.clock_s() - self._started_s), 3)
+
+        def clock_difference_s() -> float:
+            return max((abs(one.clock_ahead_ms or 0) for one in report().regions), default=0) / 1000
+
+        return [
+            Gauge(
+                "region_lag_seconds", "age of the oldest write that a linked region may lack", lag_s
+            ),
+            Gauge(
+                "regions_unreachable",
+                "linked regions that this node cannot reach",
+                lambda: sum(not around.link.is_up(region) for region in around.book.linked),
+            ),
+            Gauge(
+                "region_clock_difference_seconds",
+                "the most by which the time of a linked region surely differs from this one's",
+                clock_difference_s,
+            ),
+            Gauge(
+                "region_queued_keys",
+                "keys that wait to be sent to other regions",
+                lambda: sum(len(channel.outbox) for channel in self._channels),
+            ),
+            Gauge(
+                "region_shares_unsettled",
+                "shares that serve no client yet, or on which the regions disagree",
+                lambda: sum(bool(s.problem) or s.stage != "serving" for s in report().shares),
+            ),
+            Gauge(
+                "region_dead_keys",
+                "deleted and expired keys of shares that this node has yet to collect",
+                lambda: sum(share.dead_keys for share in report().shares),
+            ),
+            Count("region_keys_sent", "keys sent to other regions", lambda: counts.keys_sent),
+            Count(
+                "region_keys_received", "keys from other regions", lambda: counts.received.total()
+            ),
+            Count(
+                "region_pages_failed",
+                "pages that another region has not confirmed",
+                lambda: counts.pages_failed,
+            ),
+            Count("region_bytes_out", "bytes to other regions", lambda: around.link.bytes_out),
+        ]

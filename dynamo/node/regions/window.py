@@ -1,0 +1,110 @@
+"""Limits the bytes that are on their way to one region, so that each message arrives in time.
+
+A message has no effect after `stragglers_s_max`. Senders that fill a thin link with more than it
+carries in that time would deliver nothing. So the window follows the delay, as in LEDBAT (RFC
+6817): it grows while messages hardly wait on the link, and shrinks when they wait too long.
+
+Each lane may fill the window by itself. So a new write waits for neither a comparison nor a large
+key, except for the target delay on the link.
+"""
+
+import asyncio
+import enum
+import math
+from typing import Final, NamedTuple
+
+BYTES_MIN: Final = 2 * 2**10
+BYTES_AT_FIRST: Final = 64 * 2**10
+BYTES_MAX: Final = 8 * 2**20
+"""100 MB a second at a round trip of 80 ms."""
+
+DELAY_S_MAX: Final = 0.5
+
+
+class Lane(enum.Enum):
+    """What a message carries."""
+
+    QUEUE = enum.auto()
+    COMPARISON = enum.auto()
+    LARGE = enum.auto()
+
+
+class Flight(NamedTuple):
+    """A message on its way.
+
+    Attributes:
+        lane: its lane.
+        size_bytes: of its keys and states.
+        window_bytes: the window when it was sent, or its own size if that was more.
+        is_limited: its lane used so much of the window that a larger one would help.
+    """
+
+    lane: Lane
+    size_bytes: int
+    window_bytes: int
+    is_limited: bool
+
+
+class Window:
+    """The congestion window of this node towards one region.
+
+    Attributes:
+        size_bytes: what each lane may have on its way, apart from its last message.
+    """
+
+    def __init__(self, stragglers_s_max: float) -> None:
+        self.size_bytes = BYTES_AT_FIRST
+        self._target_s = min(DELAY_S_MAX, stragglers_s_max / 4)
+        self._round_trip_s = math.inf
+        self._flying_bytes = dict.fromkeys(Lane, 0)
+        self._turns = {lane: asyncio.Lock() for lane in Lane}
+        self._freed = {lane: asyncio.Event() for lane in Lane}
+
+    @property
+    def flying_bytes(self) -> int:
+        """All that is on its way."""
+        return sum(self._flying_bytes.values())
+
+    async def admit(self, lane: Lane) -> None:
+        """Wait in line until a message may be sent in this turn of the loop.
+
+        The messages before it end within their time limits.
+        """
+        async with self._turns[lane]:
+            while self._flying_bytes[lane] >= self.size_bytes:
+                self._freed[lane].clear()
+                await self._freed[lane].wait()
+
+    def sent(self, lane: Lane, size_bytes: int) -> Flight:
+        """A message leaves. `ended` must follow."""
+        self._flying_bytes[lane] += size_bytes
+        is_limited = 3 * self._flying_bytes[lane] >= self.size_bytes
+        return Flight(lane, size_bytes, max(self.size_bytes, size_bytes), is_limited)
+
+    def ended(self, flight: Flight) -> None:
+        """A message was answered, or has failed."""
+        self._flying_bytes[flight.lane] -= flight.size_bytes
+        self._freed[flight.lane].set()
+
+    def pinged(self, round_trip_s: float) -> None:
+        """A ping was answered. The quickest shows the round trip of the empty link."""
+        # If the smallest window does not end the delay, the route has become longer.
+        before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
+        self._round_trip_s = min(before_s, round_trip_s)
+
+    def arrived(self, flight: Flight, round_trip_s: float) -> None:
+        """A message and its answer were on the link for so long."""
+        delay_s = round_trip_s - self._round_trip_s
+        if delay_s > self._target_s:
+            self._shrink_to(flight.window_bytes * self._target_s / delay_s)
+        elif flight.is_limited:
+            # It doubles in each round trip; near the target it gains `BYTES_MIN`.
+            share = 1 if delay_s < self._target_s / 2 else BYTES_MIN / self.size_bytes
+            self.size_bytes = min(self.size_bytes + math.ceil(share * flight.size_bytes), BYTES_MAX)
+
+    def lost(self, flight: Flight) -> None:
+        """A message was not answered in time."""
+        self._shrink_to(flight.window_bytes / 4)
+
+    def _shrink_to(self, size_bytes: float) -> None:
+        self.size_bytes = max(min(self.size_bytes, int(size_bytes)), BYTES_MIN)
