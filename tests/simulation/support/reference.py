@@ -3,7 +3,8 @@
 Each change adds or removes *items*, which no two changes share: a member, a field, a text, or an
 increment by a power of 4. So a read tells exactly which changes it shows. A change takes effect at
 some instant between its request and its answer; one with an unknown outcome at any later instant,
-or never. The rules accuse only by what is certain:
+or never. But a removal takes only what it has read, and it has read once: before its deadline, and
+before the first answer that shows its effect. The rules accuse only by what is certain:
 
     definite      nothing is shown that was refused, or that nobody has asked for yet
     lost          an acknowledged item is shown, unless it may have been removed or have expired
@@ -32,6 +33,7 @@ class Change:
         removes: items, or `EVERYTHING`.
         stamped_by_s: no node has applied it later, though it may show only later.
         ttl_s: the TTL that it names, infinite for "never"; None if it names none.
+        sums: of an increment, the items in the number that it was added to.
         is_claim: it adds only where nothing is.
         copies: it reads the text and assigns it anew, with more.
     """
@@ -40,6 +42,7 @@ class Change:
     adds: frozenset = frozenset()
     removes: frozenset = frozenset()
     ttl_s: float | None = None
+    sums: frozenset = frozenset()
     is_claim: bool = False
     copies: bool = False
     began_s: float = 0.0
@@ -89,11 +92,11 @@ class Reference:
 
     def __init__(self, error_s):
         self.changes, self.reads, self.taken = [], [], []
-        self._error_s = error_s
+        self._error_s, self._shown_s = error_s, {}
 
     def broken(self):
         """Each rule that is broken, with the evidence."""
-        for read in self.reads:
+        for read in sorted(self.reads, key=lambda read: read.ended_s):
             yield from self._judge(read)
         yield from self._leases()
         if len(set(self.taken)) < len(self.taken):
@@ -117,7 +120,7 @@ class Reference:
             yield "definite", f"{read}, with {sorted(unknown)}"
         for change in additions:
             if not read.shown & change.adds:
-                if self._must_show(change, read, possible):
+                if self._is_lost(change, read, possible):
                     yield "lost", f"{read}, without {change}"
             elif not change.adds <= read.shown:
                 yield "torn", f"{read}, with a part of {change}"
@@ -140,14 +143,35 @@ class Reference:
             if one.ttl_s is not None and (one is change or not (has_won and one.is_claim))
         ]
 
+    def _is_lost(self, change, read, possible):
+        """Whether an item must be shown. If only one removal can have taken it, that has run."""
+        if not self._must_show(change, read, possible):
+            return False
+        removals = [one for one in possible if self._may_take(one, change, possible)]
+        if len(removals) == 1:
+            self._shown_s.setdefault(removals[0], read.ended_s)
+        return not removals
+
+    def _may_take(self, removal, change, possible):
+        if not removal.takes(change):
+            return False
+        if removal.is_acknowledged or removal.adds:  # a SET replaces also what it has not read
+            return removal.ended_s >= change.began_s
+        read_by_s = min(removal.stamped_by_s, self._shown_s.get(removal, math.inf))
+        # Increments that have not met the removal go with the number that it has read.
+        return any(
+            one.began_s <= read_by_s
+            for one in possible
+            if one is change or change.sums is EVERYTHING or change.sums & one.adds
+        )
+
     def _must_show(self, change, read, possible):
+        """Whether an item must be shown unless it was removed."""
         if not change.is_acknowledged or (
             change.ended_s > read.began_s and change is not read.after
         ):
             return False
         for other in possible:
-            if other.takes(change) and other.ended_s >= change.began_s:
-                return False
             if (other.copies or change.copies) and other.adds and other.overlaps(change):
                 return False
             if other.copies and not other.is_acknowledged:

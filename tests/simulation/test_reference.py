@@ -1,0 +1,37 @@
+"""What a DEL with an unknown outcome excuses, and what it does not."""
+
+from tests.simulation.support.checks import Outcome
+from tests.simulation.support.reference import EVERYTHING, Change, Read, Reference
+
+
+def added(item, at_s, sums=""):
+    change = Change(f"add {item}", frozenset(item), sums=frozenset(sums), began_s=at_s)
+    change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, at_s + 0.1
+    return change
+
+
+def rules(changes, *reads):
+    """After `a` was added, and a DEL was sent at 1 s that no node can have begun after 10 s."""
+    reference = Reference(error_s=0.05)
+    unknown = Change("DEL", removes=EVERYTHING, began_s=1, stamped_by_s=10)
+    reference.changes += [added("a", 0), unknown, *changes]
+    reference.reads += [Read("GET", at_s, at_s + 0.1, frozenset(shown)) for at_s, shown in reads]
+    return [rule for rule, _ in reference.broken()]
+
+
+def test_it_may_show_late_and_take_what_was_added_before_its_deadline():
+    assert rules([added("b", 5)], (6, "ab"), (20, "")) == []
+
+
+def test_it_takes_nothing_that_was_added_after_its_deadline():
+    assert rules([added("b", 11)], (12, "b")) == []
+    assert rules([added("b", 11)], (12, "")) == ["lost"]
+
+
+def test_it_takes_nothing_that_was_added_after_it_has_shown():
+    assert rules([added("b", 3)], (2, ""), (4, "")) == ["lost"]
+
+
+def test_it_takes_a_later_increment_only_with_a_number_that_it_has_read():
+    assert rules([added("b", 11, sums="ab")], (12, "")) == []
+    assert rules([added("b", 11, sums="b")], (12, "")) == ["lost"]
