@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import Wire
 from tests.simulation.support.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
-from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.links import Bottleneck, Cut, Weather
 from tests.simulation.support.loop import VirtualLoop, simulate
 from tests.simulation.support.network import DIAL_S_MAX, Network
 from tests.simulation.support.process import Process
@@ -132,6 +132,21 @@ def test_each_direction_takes_its_latency() -> None:
     dial_s, echo_s = with_pair(scenario, weather)
     assert dial_s == pytest.approx(1.0)
     assert echo_s == pytest.approx(1.0)
+
+
+def test_connections_take_turns_on_a_thin_line() -> None:
+    async def scenario(pair: Pair) -> None:
+        loop, large, small = pair.network.loop, await pair.dial(), await pair.dial()
+        pair.network.link("a", "b").bottleneck = Bottleneck(loop, bytes_per_s=1_000_000)
+        large.transport.write(sent := random.Random(0).randbytes(2_000_000))
+        small.transport.write(b"x")
+        await asyncio.sleep(1)
+        assert small.data == b"x"
+        assert len(pair.served[0].data) == pytest.approx(1_000_000, rel=0.05)
+        await asyncio.sleep(1 + SETTLE_S)
+        assert pair.served[0].data == sent
+
+    with_pair(scenario, Weather(spike_share=0.0))
 
 
 def test_the_same_seed_gives_the_same_bytes_at_the_same_times() -> None:

@@ -12,6 +12,7 @@ from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.nemesis import DISKS, LINKS, LOSSES, MACHINES, TIME
 from tests.simulation.support.plans import draw
 from tests.simulation.support.reshaping import CHANGES, DEATHS, RESIZE
+from tests.simulation.support.service import DEGRADED, HEALTHY
 from tests.simulation.support.trial import Result, run
 from tests.simulation.swarm import Campaign
 
@@ -48,6 +49,8 @@ SOMETIMES = (
     "stand_ins_asked",
     "coord_redirs",
     "commits_failed",
+    f"promised in {HEALTHY}",
+    f"promised in {DEGRADED}",
 )
 """What has to happen in each run of the swarm: one that never gets there proves nothing."""
 
@@ -142,6 +145,11 @@ def test_data_is_lost_only_on_the_one_machine_that_may_lose_it() -> None:
         assert plan.has_losses == bool(
             {*LOSSES, *DEATHS} & {*plan.troubles.kinds, *plan.reshapes.kinds}
         )
+
+
+def test_redis_clients_work_beside_lost_disks_whose_loss_is_noticed() -> None:
+    plans = [plan for plan in map(draw, range(1000, 1200)) if plan.has_losses]
+    assert {plan.losses_are_noticed for plan in plans if plan.commands.styles} == {True}
 
 
 def test_seeds_draw_every_change_of_the_members() -> None:

@@ -84,16 +84,19 @@ class Clients:
                 continue
             request = rng.choice((*kinds, self._with_token))
             at, began_s = rng.choice(serving), self._now_s()
-            is_sure = self._must_succeed and not world.node(at).view.regions.book.closed
+            is_filled = not world.node(at).view.regions.book.closed
             try:
                 await request(at, self._deeds[region])
                 self.seen[f"requests{request.__name__.replace('_', ' ')}"] += 1
-                failure = self._now_s() - began_s > LOCAL_S_MAX and "it has waited"
+                failure = None
             except (DynamoError, ProcessDied) as error:
                 self.seen["requests failed"] += 1
                 failure = repr(error)
-            if failure and is_sure and request != self._with_token:
-                self.broken.append(f"the link hinders {request.__name__} at {at}: {failure}")
+            if is_filled and request != self._with_token:
+                world.service.note(request.__name__.lstrip("_"), at, began_s, failure)
+                failure = failure or (self._now_s() - began_s > LOCAL_S_MAX and "it has waited")
+                if failure and self._must_succeed:
+                    self.broken.append(f"the link hinders {request.__name__} at {at}: {failure}")
 
     def _text(self):
         self._texts += 1

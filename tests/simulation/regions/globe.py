@@ -14,7 +14,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.values import Value
 from dynamo.rpc.regions.wire import PlainRegionWire
-from tests.simulation.support.links import Cut, Weather
+from tests.simulation.support.links import Bottleneck, Cut, Weather
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, World, until
 
@@ -125,9 +125,9 @@ class Globe:
         for one, other in permutations(names, 2):
             await self.operate(one, lambda it, card=self.cards[other]: it.add(card))
 
-    async def share(self, *among, at=None, bucket_type=CARTS, bucket="", claims=""):
+    async def share(self, *among, at=None, bucket_type=CARTS, bucket="", **options):
         """Share in these regions, and wait until they serve; or only run the command `at` some."""
-        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], claims=claims)
+        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
         for name in at or among:
             await self.operate(name, lambda it: it.share(asked))
         if not at:
@@ -169,6 +169,12 @@ class Globe:
             self.network.cut(source, target, mode)
             if both_ways:
                 self.network.cut(target, source, mode)
+
+    def narrow(self, one, other, bytes_per_s):
+        """Let all that one region sends to another share a line of this rate."""
+        bottleneck = Bottleneck(self.loop, bytes_per_s)
+        for source, target in self._pairs(one, other):
+            self.network.link(source, target).bottleneck = bottleneck
 
     def release(self, machine):
         """Deliver what was held back, even if its sender has given the connection up."""

@@ -236,6 +236,9 @@ async def _trial(globe, rng):
         await clients.judge(region)
     if any(MARKER.encode() in stream for stream in globe.streams):
         clients.broken.append("resident data has crossed the link")
+    for world in worlds:
+        clients.broken += map(str, world.service.broken_rules())
+        clients.seen += world.service.counts
     counted = sum((world.counted() for world in worlds), Counter())
     collected = {name: counted[name] for name in ("tombstones_collected", "expired_keys_collected")}
     return clients.broken, clients.seen + troubles.seen + Counter(collected), troubles.seen.total()

@@ -10,10 +10,11 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import Context
+from functools import partial
 
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
-from tests.simulation.support.links import Cut, Link
+from tests.simulation.support.links import PACKET_BYTES, Cut, Link
 from tests.simulation.support.loop import VirtualLoop
 from tests.simulation.support.process import Process
 from tests.simulation.support.trace import Trace
@@ -85,6 +86,16 @@ class Pipe:
         """Put bytes or a mark on the way; what was sent before it arrives before it."""
         if isinstance(item, bytes):
             self.bytes_under_way += len(item)
+        if self.link.bottleneck is None or item is RESET:
+            self._travel(item)
+        elif isinstance(item, Mark):
+            self.link.bottleneck.send(self, 0, partial(self._travel, item))
+        elif not self._broken:
+            for at in range(0, len(item), PACKET_BYTES):
+                packet = item[at : at + PACKET_BYTES]
+                self.link.bottleneck.send(self, len(packet), partial(self._travel, packet))
+
+    def _travel(self, item: Travelling) -> None:
         if self._broken and item is not RESET:
             return
         self._queue.append((self._loop.time() + self.link.latency_s(), item))
@@ -98,6 +109,8 @@ class Pipe:
         """
         self._broken = True
         self._queue.clear()
+        if self.link.bottleneck:
+            self.link.bottleneck.drop(self)
 
     def _wait(self) -> None:
         self._waiting = True

@@ -28,6 +28,8 @@ async def fill_in_move(world, rng, lasts_s):
     disks = [world.machines[name].disk for name in names]
     for disk in disks:  # what a node drops makes room again
         disk.bytes_max = disk.held_bytes + rng.choice([0, 0, 300])
+    for name in names:
+        world.machines[name].changed_s = world.loop.time() + 2 * lasts_s
     await asyncio.sleep(2 * lasts_s)
     world.trace.note(f"the disks of {' '.join(names)} have room")
     for disk in disks:

@@ -15,7 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError
+from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.support.acknowledged import (
     check_copies,
     check_piles,
@@ -76,9 +76,10 @@ class Judge:
 
     def begin_get(self, node: NodeId, key: str, terms: Terms) -> Begun[bytes, ObjectView]:
         what = f"get {key} at {node} r={terms.read.r}"
-        due = self._history.due(key, terms.read)
+        due, served = self._history.due(key, terms.read), self._begin("get", node, terms.read)
 
         def end(view: ObjectView | Failure) -> None:
+            served(view)
             if not isinstance(view, ObjectView):
                 self.note(f"{what}: {view!r}")
                 return
@@ -104,8 +105,10 @@ class Judge:
         if seen is None and terms.conflicts is not Conflicts.SIBLINGS:
             replaced = replaced_by_next(self._world, key, quorum, node)
         before = primaries_anywhere(self._world, key, quorum.n)
+        served = self._begin("put", node, terms.read, quorum)  # one with a condition reads
 
         def end(stored: Stored | Failure) -> None:
+            served(stored)
             self._history.ended(number, self._outcome(what, stored), quorum)
             if not isinstance(stored, Stored):
                 return
@@ -147,8 +150,10 @@ class Judge:
         if seen is not None:
             covers(seen.values)
         before = primaries_anywhere(self._world, key, write.n)
+        served = self._begin("delete", node, read, write)
 
         def end(deleted: Deleted | Failure) -> None:
+            served(deleted)
             outcome = self._outcome(what, deleted)
             if not numbers:
                 return  # Its read failed, or is still under way: nothing was written on its behalf.
@@ -163,6 +168,18 @@ class Judge:
                 self._check_acknowledged(numbers[0], terms, node, before)
 
         return Begun(Delete(key_of(key).key, seen.context if seen else None), end)
+
+    def _begin(
+        self, kind: str, node: NodeId, *quorums: ReadQuorum | WriteQuorum
+    ) -> Callable[[object], None]:
+        """What tells the world's `Service` how a request has ended. A refusal is an answer."""
+        began_s, spare = self._world.loop.time(), min(one.n - one.needed for one in quorums)
+
+        def served(answer: object) -> None:
+            has_failed = isinstance(answer, Failure) and not isinstance(answer, BadRequest)
+            self._world.service.note(kind, node, began_s, has_failed and repr(answer), spare=spare)
+
+        return served
 
     def _outcome(self, what: str, answer: object) -> Outcome:
         """How a write ended."""

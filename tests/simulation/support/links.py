@@ -1,9 +1,16 @@
 """The weather between hosts: how long bytes take on each directed link, and how a link is cut."""
 
 import enum
+import math
 import random
+from collections import deque
 from collections.abc import Callable
+from contextvars import Context
 from dataclasses import dataclass
+
+from tests.simulation.support.loop import VirtualLoop
+
+PACKET_BYTES = 16 * 1024
 
 
 class Cut(enum.Enum):
@@ -40,6 +47,37 @@ class Weather:
     split_share: float = 0.05
 
 
+class Bottleneck:
+    """A thin line that links share. Connections take turns packet by packet, as TCP's about do."""
+
+    def __init__(self, loop: VirtualLoop, bytes_per_s: float) -> None:
+        self._loop = loop
+        self._bytes_per_s = bytes_per_s
+        self._waiting: dict[object, deque[tuple[int, Callable[[], None]]]] = {}
+        self._is_busy = False
+
+    def send(self, connection: object, size_bytes: int, on_sent: Callable[[], None]) -> None:
+        """Queue a packet behind the others of its connection."""
+        self._waiting.setdefault(connection, deque()).append((size_bytes, on_sent))
+        if not self._is_busy:
+            self._next()
+
+    def drop(self, connection: object) -> None:
+        """Forget what a connection has not sent yet."""
+        self._waiting.pop(connection, None)
+
+    def _next(self, on_sent: Callable[[], None] = lambda: None) -> None:
+        on_sent()
+        self._is_busy = bool(self._waiting)
+        if self._is_busy:
+            packets = self._waiting.pop(connection := next(iter(self._waiting)))
+            size_bytes, on_sent = packets.popleft()
+            if packets:
+                self._waiting[connection] = packets
+            takes_s = size_bytes / self._bytes_per_s
+            self._loop.call_later(takes_s, self._next, on_sent, context=Context())
+
+
 class Link:
     """One direction between two hosts.
 
@@ -48,6 +86,8 @@ class Link:
         target: who receives.
         base_s: its least latency.
         cut: how it is cut, None if it is open.
+        changed_s: when it was last cut, healed or reset.
+        bottleneck: limits its rate, if it has one.
         stalled: to be called in this order when the link is open again.
     """
 
@@ -55,6 +95,8 @@ class Link:
         self.source = source
         self.target = target
         self.cut: Cut | None = None
+        self.changed_s = -math.inf
+        self.bottleneck: Bottleneck | None = None
         self.stalled: list[Callable[[], None]] = []
         self._weather = weather
         self._rng = rng

@@ -309,10 +309,10 @@ class Nemesis:
     async def _fill_disk(self, rng: random.Random, lasts_s: float) -> bool:
         """A disk has no room for data for a while, or for nothing at all."""
         machine = self._world.machines[rng.choice(self._world.names)]
-        self._note(f"the disk of {machine.name} is full")
+        self._world.note_fault(machine.name, f"the disk of {machine.name} is full")
         machine.disk.full, machine.disk.exhausted = True, rng.random() < 0.5
         await asyncio.sleep(lasts_s)
-        self._note(f"the disk of {machine.name} has room")
+        self._world.note_fault(machine.name, f"the disk of {machine.name} has room")
         machine.disk.full = machine.disk.exhausted = False
         return True
 

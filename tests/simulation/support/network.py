@@ -11,7 +11,7 @@ until it is on again; then its kernel resets what it does not know).
 import asyncio
 import errno
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import Listener, ProtocolFactory
@@ -51,6 +51,10 @@ class Network:
             self._links[source, target] = link
         return link
 
+    def links_among(self, names: Container[str]) -> list[Link]:
+        """Those between these hosts that have been used or cut."""
+        return [link for (a, b), link in self._links.items() if a in names and b in names]
+
     def boot(self, process: Process) -> "HostWire":
         """Give a process the network of the machine that has its name."""
         host = self.host(process.name)
@@ -75,7 +79,7 @@ class Network:
         """Cut the direction from `source` to `target`."""
         link = self.link(source, target)
         self._reopen(link)
-        link.cut = mode
+        link.cut, link.changed_s = mode, self.loop.time()
         if mode is Cut.REFUSE:
             self.reset(source, target)
 
@@ -93,6 +97,7 @@ class Network:
         for host, other in ((a, b), (b, a)):
             for end in self._ends_between(host, other):
                 error = ConnectionResetError("connection reset by peer")
+                self.link(other, host).changed_s = self.loop.time()
                 self.loop.call_later(self.link(other, host).latency_s(), end.break_off, error)
 
     def _ends_between(self, host: str, other: str) -> Iterator[End]:
@@ -101,7 +106,8 @@ class Network:
                 yield end
 
     def _reopen(self, link: Link) -> None:
-        link.cut = None
+        if link.cut is not None:
+            link.cut, link.changed_s = None, self.loop.time()
         stalled, link.stalled = link.stalled, []
         for arrive in stalled:
             self.loop.call_later(link.latency_s(), arrive)

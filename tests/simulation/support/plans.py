@@ -114,8 +114,11 @@ def draw(seed: int) -> Plan:
         options = _with_machines(random.Random(f"{seed}/machines"), plan.options)
         sought_keys = draw_keys(seed, plan.mix.keys[-1].partition("/")[0])
         plan = replace(plan, options=options, sought_keys=sought_keys)
-        plan = _with_commands(random.Random(f"{seed}/commands"), plan)
-        plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
+        if (
+            random.Random(f"{seed}/lasting").random() < 0.25
+        ):  # service is promised in a steady state
+            troubles = replace(plan.troubles, at_once=1, pause_s=4.0, lasts_s=15.0)
+            plan = replace(plan, troubles=troubles)
     accidents = [BOTH_SIDES] if rng.random() < 0.15 else []
     if plan.has_losses:
         choice = rng.random()
@@ -130,7 +133,11 @@ def draw(seed: int) -> Plan:
     # An empty disk joins whichever cluster reaches it first.
     elif {"join", "abort"}.isdisjoint(plan.reshapes.kinds) and rng.random() < 0.3:
         accidents.append(STRANGER)
-    return replace(plan, accidents=accidents)
+    plan = replace(plan, accidents=accidents)
+    if seed >= NAMED_SEEDS and (not plan.has_losses or plan.losses_are_noticed):
+        plan = _with_commands(random.Random(f"{seed}/commands"), plan)
+        plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
+    return plan
 
 
 def _with_machines(rng: random.Random, options: Options) -> Options:
@@ -140,14 +147,16 @@ def _with_machines(rng: random.Random, options: Options) -> Options:
 
 
 def _with_commands(rng: random.Random, plan: Plan) -> Plan:
-    """Redis clients are promised something only while no disk forgets and most clocks are right."""
-    if plan.has_losses or rng.random() < 0.4:
+    """Redis clients are promised something while losses are noticed and most clocks are right."""
+    if rng.random() < 0.4:
         return plan
     kinds = [kind for kind in plan.troubles.kinds if kind != "clock"]
     kinds += [kind for kind in TIME if rng.random() < 0.3] or ["split"]
+    styles = rng.sample(list(STYLES), rng.randint(1, 3))
+    styles += [style for style in ALONE if rng.random() < 0.4]
     commands = Commands(
-        styles=rng.sample(list(STYLES), rng.randint(1, 3))
-        + [style for style in ALONE if rng.random() < 0.4],
+        # What one node alone has acknowledged may go with its disk.
+        styles=[style for style in styles if style != "sliding" or not plan.has_losses],
         ttls_s=rng.choice([(0.3, 1), (1, 3), (0.5, 3, 10)]),
         pause_s=rng.uniform(0.1, 0.5),
         paused=rng.choice([0.0, 0.1, 0.3]),

@@ -89,13 +89,19 @@ class Error(str):
 
     __slots__ = ()
 
+    @property
+    def outcome(self):
+        """Of the command, by the manual's table of errors."""
+        is_unknown = self.startswith("ERR outcome unknown") or "may still take effect" in self
+        return Outcome.UNKNOWN if is_unknown else Outcome.FAILED
+
 
 async def redis(world, node, *commands):
-    """The replies of a node's Redis door to a pipeline of commands, each a line of words."""
+    """The replies of a node's Redis door to a pipeline: lines, or tuples of words."""
 
     async def ask(api):
         session = Session(Client(api, Origin("127.0.0.1", True, False), api.answer_memory(), 1))
-        session.feed("".join(f"{command}\r\n" for command in commands).encode())
+        session.feed("".join(map(_framed, commands)).encode())
         answers = b""
         while session.has_input:
             answers += await session.answer()
@@ -103,6 +109,22 @@ async def redis(world, node, *commands):
 
     lines = iter((await world.ask(node, ask)).decode().splitlines())
     return [_reply(lines) for _ in commands]
+
+
+async def send(world, node, *commands):
+    """As `redis`, with an error for each command if the node does not answer."""
+    if not world.machines[node].serving:
+        return [Error("TRYAGAIN not serving")] * len(commands)
+    try:
+        return await asyncio.wait_for(redis(world, node, *commands), WAIT_S)
+    except (ProcessDied, TimeoutError) as error:
+        return [Error(f"ERR outcome unknown: {type(error).__name__}")] * len(commands)
+
+
+def _framed(command):
+    if isinstance(command, str):
+        return f"{command}\r\n"
+    return f"*{len(command)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in command)
 
 
 def _reply(lines):
@@ -121,10 +143,14 @@ def _change(key, update, asked, api):
     return api.datatypes.change(key, update, asked, 0.5)
 
 
-def _digits(number):
+def digits(number):
     """The items of a sum of powers of 4. One that counts twice is an item that nobody has added."""
     digits = [int(number) >> 2 * at & 3 for at in range(int(number).bit_length())]
     return {f"{at}" if digit == 1 else f"{at} twice" for at, digit in enumerate(digits) if digit}
+
+
+def _increments(n):
+    return {"adds": frozenset({f"{n}"}), "sums": EVERYTHING}  # until its reply tells what
 
 
 class _Key:
@@ -158,10 +184,10 @@ class _Key:
             case _ if not reply:
                 return frozenset()
             case "counter" | "window":
-                return frozenset(_digits(reply))
+                return frozenset(digits(reply))
             case "hash" | "ranking":
                 fields = dict(zip(reply[::2], reply[1::2], strict=True))
-                return frozenset(_digits(fields.pop("sum", 0)) | fields.keys())
+                return frozenset(digits(fields.pop("sum", 0)) | fields.keys())
             case "set" | "field" | "queue" | "raffle":
                 return frozenset(reply)
         return frozenset(reply.split(",")[:-1])
@@ -198,10 +224,10 @@ class _Key:
         return f"APPEND {{key}} {n},", {"adds": frozenset({f"{n}"}), "copies": True}
 
     def _incr(self, n, *_):
-        return f"INCRBY {{key}} {4**n}", {"adds": frozenset({f"{n}"})}
+        return f"INCRBY {{key}} {4**n}", _increments(n)
 
     def _hincrby(self, n, *_):
-        return f"HINCRBY {{key}} sum {4**n}", {"adds": frozenset({f"{n}"})}
+        return f"HINCRBY {{key}} sum {4**n}", _increments(n)
 
     def _hset(self, n, *_):
         lines = f"MULTI; HSET {{key}} {n}a 1; HSET {{key}} {n}b 1; EXEC"
@@ -222,7 +248,7 @@ class _Key:
         return f"ZADD {{key}} {-1 - n} m{n}", {"adds": frozenset({f"m{n}"})}
 
     def _zincrby(self, n, *_):
-        return f"ZINCRBY {{key}} {4**n} sum", {"adds": frozenset({f"{n}"})}
+        return f"ZINCRBY {{key}} {4**n} sum", _increments(n)
 
     def _zrem(self, n, *_):
         old = self._rng.randrange(n + 1)
@@ -330,12 +356,10 @@ class RedisClients:
     async def _send(self, *lines, node=None):
         """The replies of any node; an unknown outcome for each line if it does not answer."""
         world, node = self._world, node or self._rng.choice(self._world.names)
-        replies = [Error("TRYAGAIN not serving")] * len(lines)
-        if world.machines[node].serving:
-            try:
-                replies = await asyncio.wait_for(redis(world, node, *lines), WAIT_S)
-            except (ProcessDied, TimeoutError) as error:
-                replies = [Error(f"ERR outcome unknown: {type(error).__name__}")] * len(lines)
+        began_s, replies = world.loop.time(), await send(world, node, *lines)
+        failure = next((reply for reply in replies if isinstance(reply, Error)), None)
+        kind = "script" if lines[0].startswith("EVAL") else "command"
+        world.service.note(kind, node, began_s, failure)
         world.trace.note(f"{'; '.join(lines)} at {node}: {replies}")
         return replies
 
@@ -352,6 +376,8 @@ class RedisClients:
         replies = await self._send(*lines, *[key.read] * then_reads, node=node)
         ended_s, reply = self._world.true_s(), replies[len(lines) - 1]
         self._note(change, reply, ended_s)
+        if change.sums and not isinstance(reply, Error):
+            change.sums = frozenset(digits(reply))
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
             key.reference.reads.append(
                 Read(change.text, began_s, ended_s, key.items(reply), change)
@@ -369,8 +395,7 @@ class RedisClients:
         is_conditional = change.is_claim or not (change.adds or change.removes)
         is_conditional |= change.text.endswith("XX") or change.text.startswith("GETDEL")
         if isinstance(reply, Error):
-            is_unknown = reply.startswith("ERR outcome unknown") or "may still take effect" in reply
-            change.outcome = Outcome.UNKNOWN if is_unknown else Outcome.FAILED
+            change.outcome = reply.outcome
             # A node that is paused may not even have read it, and no deadline counts a suspend.
             if not reply.endswith("TimeoutError") and not self._commands.has_suspends:
                 change.stamped_by_s = ended_s + WAIT_S
@@ -510,7 +535,7 @@ class RedisClients:
             )
         except DynamoError:
             return  # members have left
-        shown = _digits(found.content.value if found.content else 0)
+        shown = digits(found.content.value if found.content else 0)
         possible = {
             item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds
         }

@@ -5,7 +5,7 @@ calm       links are healed, machines run, clocks are right
 quiet      nobody reads or writes; what the nodes do among themselves must suffice to make all
            replicas byte-identical, trees equal, hints none and all accounted for
 judgement  the rules of `checks` and `newest`, on what replicas hold; reads through every node
-           say the same
+           say the same; enough requests were answered (`service`)
 collection tombstones and expired keys go, and the judgement is the same
 sides      in some worlds, nodes are then removed on both sides of a split
 """
@@ -172,6 +172,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     violations = violations or datatypes.broken_rules(held_in_the_end)
     violations = violations or await seekers.broken_rules()
     violations = violations or await commands.broken_rules() or await scripts.broken_rules()
+    if plan.options.settings.queued_bytes_max > QUEUED_BYTES_MAX:  # or it is overloaded
+        violations = violations or world.service.broken_rules()
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan, visitors, of_redis)
         violations = violations or await _judge(world, plan, history)
@@ -195,7 +197,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + seekers.counts
         + commands.counts
         + scripts.counts
-        + accidents.counts,
+        + accidents.counts
+        + world.service.counts,
         troubles=nemesis.counts.total(),
         callbacks=world.loop.callbacks,
         virtual_s=world.loop.time(),

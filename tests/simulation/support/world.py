@@ -42,6 +42,7 @@ from tests.simulation.support.links import Weather
 from tests.simulation.support.loop import VirtualLoop
 from tests.simulation.support.network import Network
 from tests.simulation.support.process import Process, ProcessDied
+from tests.simulation.support.service import Service
 from tests.simulation.support.trace import Trace
 
 T = TypeVar("T")
@@ -132,6 +133,7 @@ class Machine:
         skew_ms: how much the clock on the wall is fast.
         slept_s: how long it was suspended alone, which its monotonic clock has not counted.
         thawed_s: when it was last unfrozen.
+        changed_s: when a fault of it last began or ended, or when one is going to end.
         lies: its disk says that things are durable which a power cut will take away.
         lost_s: when it last lost something that it had said was durable.
         gave_up: why its node wants to be stopped; None while it does not.
@@ -156,7 +158,7 @@ class Machine:
         self.skew_ms = 0
         self.slept_s = self.thawed_s = 0.0
         self.lies = False
-        self.lost_s = -math.inf
+        self.lost_s = self.changed_s = -math.inf
         self.gave_up: str | None = None
         self.settings: dict[str, Any] = {}
         self.is_retired = False
@@ -179,6 +181,7 @@ class World:
         machines: by name, in order.
         network: cuts and heals links.
         trace: what happened.
+        service: what clients were promised an answer to, and whether they got one.
         counts: what nodes that died had counted.
         cluster: the settings in common that a node finds when it starts.
         slept_s: how long all machines were suspended together. The loop's clock has not counted it.
@@ -201,6 +204,7 @@ class World:
             if beside
             else Network(loop, self.rng("network"), options.weather, self.trace)
         )
+        self.service = Service(self)
         self.counts: Counter[str] = Counter()
         self.placements: dict[tuple[int, int], set[Fact]] = {}
         self.slept_s = 0.0
@@ -217,6 +221,12 @@ class World:
     def true_s(self) -> float:
         """The time that has really passed."""
         return self.loop.time() + self.slept_s
+
+    def note_fault(self, name: str, text: str) -> None:
+        """A fault of a machine begins or ends."""
+        self.trace.note(text)
+        machine = self.machines[NodeId(name)]
+        machine.changed_s = max(machine.changed_s, self.loop.time())
 
     @property
     def names(self) -> list[NodeId]:
@@ -237,7 +247,7 @@ class World:
         assert machine.process is None, f"{name} runs already"
         machine.starts += 1
         label = f"{name}/{machine.starts}"
-        self.trace.note(f"{name} starts")
+        self.note_fault(name, f"{name} starts")
         machine.process = process = Process(self.loop, name)
         wire = self.network.boot(process)
         disk_rng = self.rng(f"disk/{label}")
@@ -337,7 +347,7 @@ class World:
         machine = self.machines[NodeId(name)]
         assert machine.process is not None, f"{name} does not run"
         assert machine.engine is not None
-        self.trace.note(f"{name} {'loses power' if silent else 'is killed'}")
+        self.note_fault(name, f"{name} {'loses power' if silent else 'is killed'}")
         self.network.kill(name, silent=silent)
         machine.process.kill()
         machine.engine.crash(self._crashes.randint(0, machine.engine.under_way))
@@ -408,26 +418,28 @@ class World:
         """Stop the process as SIGSTOP does."""
         process = self.machines[NodeId(name)].process
         assert process is not None
-        self.trace.note(f"{name} freezes")
+        self.note_fault(name, f"{name} freezes")
         process.freeze()
 
     def thaw(self, name: str) -> None:
         """Let the process go on."""
         machine = self.machines[NodeId(name)]
         assert machine.process is not None
-        self.trace.note(f"{name} thaws")
+        self.note_fault(name, f"{name} thaws")
         machine.thawed_s = self.loop.time()
         machine.process.thaw()
 
     def set_clock(self, name: str, skew_ms: int) -> None:
         """Let the clock on the wall of a machine jump."""
-        self.trace.note(f"the clock of {name} is {skew_ms} ms fast")
+        self.note_fault(name, f"the clock of {name} is {skew_ms} ms fast")
         self.machines[NodeId(name)].skew_ms = skew_ms
 
     def suspend_all(self, for_s: float) -> None:
         """All machines sleep, as on a laptop: only their clocks on the walls go on."""
         self.trace.note(f"all machines are suspended for {for_s:.1f} s")
         self.slept_s += for_s
+        for machine in self.machines.values():
+            machine.changed_s = max(machine.changed_s, self.loop.time())
 
     async def calm(self) -> None:
         """End all faults, and wait until all is well."""

@@ -1,0 +1,46 @@
+"""When the judge promises an answer, and how many failures it allows then."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation.support.links import Cut
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.service import ANY, DEGRADED, HEALTHY, SETTLED_S
+from tests.simulation.support.world import Options, unhurried
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = unhurried(Options(partitions=8))
+
+
+def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():
+    async def scenario(world):
+        async def states():
+            assert world.service.state("n1", world.loop.time(), ANY) is None
+            await asyncio.sleep(SETTLED_S + 0.1)
+            return [world.service.state("n1", world.loop.time(), spare) for spare in (0, 1, ANY)]
+
+        await world.start_all()
+        assert await states() == [HEALTHY] * 3
+        world.network.cut("n2", "n3", Cut.DROP)
+        assert await states() == [None, None, DEGRADED]
+        world.crash("n3")
+        assert await states() == [None, DEGRADED, DEGRADED]
+        world.freeze("n2")
+        assert await states() == [None, None, DEGRADED]
+
+    in_world(0, OPTIONS, scenario)
+
+
+def test_each_kind_of_request_needs_its_own_share_of_answers():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(SETTLED_S + 0.1)
+        for kind, asked, failed in ("get", 1000, 20), ("script", 10, 3):
+            for number in range(asked):
+                world.service.note(kind, "n1", world.loop.time(), number < failed)
+        assert [one.key for one in world.service.broken_rules()] == ["script"]
+        assert len(world.service.broken_rules(has_spikes=False)) == 2
+
+    in_world(0, OPTIONS, scenario)
