@@ -7,6 +7,8 @@ nothing across keys. The client carries it, so neither nodes nor application ser
 
     token    base64url of: version (1 byte) | number of keys (1 byte) | marks, oldest first
     mark     hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
+
+In version 2 each mark ends with its home (4 bytes). Only a cluster at level 4 sets homes.
 """
 
 import base64
@@ -33,7 +35,11 @@ WHOLE_ACTORS_MAX: Final = 4
 ACTORS_MAX: Final = 1024
 """For one key, in the tokens of one request together. Genuine ones have one for each sibling."""
 
-_VERSION = 1
+HOME_LEVEL: Final = 4
+HOME_BYTES: Final = 4
+
+_NO_HOME = bytes(HOME_BYTES)
+_HOME_BYTES_OF_VERSION = {1: 0, 2: HOME_BYTES}
 _HASH_BYTES = 8
 _MARK = struct.Struct(f">{_HASH_BYTES}sBH")
 
@@ -44,18 +50,24 @@ class Mark(NamedTuple):
     Attributes:
         context: the dots that it has read or written.
         primaries: how many primaries surely have stored them.
+        home: the start of the identity of the region whose primaries these are; b"" if unknown. If
+            that region has the dots no more, they were collected, so it need not ask the others.
     """
 
     context: Context
     primaries: int
+    home: bytes = b""
 
     def join(self, other: "Mark") -> "Mark":
         """The mark of a session that knows both."""
         if self.context == other.context:
+            if self.home != other.home:
+                return self if self.home else other
             return max(self, other, key=lambda mark: mark.primaries)
         both = join_contexts(self.context, other.context)
         is_short = isinstance(self.context, Heads) or isinstance(other.context, Heads)
-        return Mark(Heads(both) if is_short else both, min(self.primaries, other.primaries))
+        home = self.home if self.home == other.home else b""
+        return Mark(Heads(both) if is_short else both, min(self.primaries, other.primaries), home)
 
 
 class Session:
@@ -73,19 +85,19 @@ class Session:
         mark = self.mark(key)
         return context if mark is None else mark.join(Mark(context, 0)).context
 
-    def read(self, key: bytes, clock: Clock, primaries: int) -> None:
+    def read(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """The client is shown a state that has everything of its mark that still exists."""
         before = self._marks.pop(_hash(key), None)
         if clock.entries:
-            mark = _mark_of(clock, primaries)
+            mark = Mark(_context_of(clock), primaries, home)
             if before is not None and before.context == mark.context:
                 mark = mark.join(before)
             self._marks[_hash(key)] = mark
 
-    def wrote(self, key: bytes, clock: Clock, primaries: int) -> None:
+    def wrote(self, key: bytes, clock: Clock, primaries: int, home: bytes = b"") -> None:
         """A write of the client has left its coordinator with a state of this clock."""
         before = self._marks.pop(_hash(key), None)
-        mark = _mark_of(clock, primaries)
+        mark = Mark(_context_of(clock), primaries, home)
         if before is not None and not clock.has_seen(before.context):
             mark = mark.join(before)
         self._marks[_hash(key)] = mark
@@ -93,14 +105,18 @@ class Session:
     def token(self) -> str:
         """The session as text for the client."""
         marks: list[bytes] = []
+        version = 2 if any(mark.home for mark in self._marks.values()) else 1
         size_bytes = 2
-        for name, (context, primaries) in reversed(self._marks.items()):
-            encoded = encode_context(context)
-            size_bytes += _MARK.size + len(encoded)
+        for name, (context, primaries, home) in reversed(self._marks.items()):
+            encoded, end = (
+                encode_context(context),
+                (home or _NO_HOME)[: _HOME_BYTES_OF_VERSION[version]],
+            )
+            size_bytes += _MARK.size + len(encoded) + len(end)
             if len(marks) == KEYS_MAX or (marks and size_bytes > BYTES_MAX):
                 break
-            marks.append(_MARK.pack(name, primaries, len(encoded)) + encoded)
-        whole = bytes([_VERSION, len(marks)]) + b"".join(reversed(marks))
+            marks.append(_MARK.pack(name, primaries, len(encoded)) + encoded + end)
+        whole = bytes([version, len(marks)]) + b"".join(reversed(marks))
         return base64.urlsafe_b64encode(whole).rstrip(b"=").decode()
 
     @classmethod
@@ -130,21 +146,23 @@ def _hash(key: bytes) -> bytes:
     return blake2b(key, digest_size=_HASH_BYTES).digest()
 
 
-def _mark_of(clock: Clock, primaries: int) -> Mark:
+def _context_of(clock: Clock) -> Context:
     entries = clock.entries.items()
     if len(entries) <= WHOLE_ACTORS_MAX:
-        return Mark({actor: seen for actor, (seen, _) in entries}, primaries)
-    return Mark(Heads({actor: seen for actor, (seen, gone) in entries if seen > gone}), primaries)
+        return {actor: seen for actor, (seen, _) in entries}
+    return Heads({actor: seen for actor, (seen, gone) in entries if seen > gone})
 
 
 def _marks_in(token: str) -> list[tuple[bytes, Mark]]:
     data = base64.b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True)
     version, count = data[:2]
-    marks, at = [], 2
+    marks, at, home_bytes = [], 2, _HOME_BYTES_OF_VERSION.get(version, 0)
     for _ in range(count):
         name, primaries, size_bytes = _MARK.unpack_from(data, at)
-        at += _MARK.size + size_bytes
-        marks.append((name, Mark(decode_context(data[at - size_bytes : at]), primaries)))
-    if version != _VERSION or at != len(data):
+        end = at + _MARK.size + size_bytes
+        context, home = decode_context(data[end - size_bytes : end]), data[end : end + home_bytes]
+        marks.append((name, Mark(context, primaries, b"" if home == _NO_HOME else home)))
+        at = end + home_bytes
+    if version not in _HOME_BYTES_OF_VERSION or at != len(data):
         raise CodecError("a token of another version or length")
     return marks

@@ -8,7 +8,8 @@ anywhere: if k of N primaries have stored them, any N - k + 1 primaries include 
 Otherwise all nodes must have answered, and twice, since a hint may have gone from one that was
 asked late to one that was asked early.
 
-The other regions of a shared key are searched at the same time, and all must answer likewise.
+The other regions of a shared key are searched at the same time, and all must answer likewise. They
+are not asked if this region has stored the dots: a shared key is collected in all regions at once.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from typing import Final
 from dynamo.core.codec import decode_siblings
 from dynamo.core.figures import Count, Figure
 from dynamo.core.ids import NodeId
-from dynamo.core.session_tokens import Mark, Session
+from dynamo.core.session_tokens import HOME_BYTES, HOME_LEVEL, Mark, Session
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.calls import Send, call, call_all, held_clock
@@ -34,6 +35,14 @@ PAUSE_S: Final = 0.1
 
 Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 """By name, the searches of other regions."""
+
+
+def home_of(view: ClusterView, key: bytes) -> bytes:
+    """The `Mark.home` for what this region has stored of an encoded key."""
+    book = view.regions.book
+    if view.level < HOME_LEVEL or not key.startswith(book.prefixes):
+        return b""
+    return bytes.fromhex(book.me)[:HOME_BYTES]
 
 
 class Searching(Part):
@@ -99,13 +108,11 @@ class Searching(Part):
         Raises:
             DeadlineExceeded: nodes that may have the missing writes do not answer; definite.
         """
-        mark = session.mark(key)
+        mark, home = session.mark(key), home_of(self._view, key)
         if mark is not None and not state.clock().has_seen(mark.context):
-            state, holders = (
-                await self._search(key, mark, state, until_s, self.abroad(key, mark)),
-                0,
-            )
-        session.read(key, state.clock(), holders)
+            abroad = {} if home and mark.home == home else self.abroad(key, mark)
+            state, holders = await self._search(key, mark, state, until_s, abroad), 0
+        session.read(key, state.clock(), holders, home if holders else b"")
         return state
 
     async def here(self, key: bytes, mark: Mark, until_s: float) -> Siblings:

@@ -23,6 +23,7 @@ from dynamo.errors import (
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob
 from dynamo.node.requests.reads.reader import Reader
+from dynamo.node.requests.reads.searching import home_of
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.updates import updater
 from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before
@@ -161,7 +162,11 @@ class Writer:
                 return
         if job.session is not None and (job.return_state or job.clock):
             clock = job.state.clock() if job.return_state else decode_clock(job.clock)
-            job.session.wrote(job.encoded, clock, self._sure_primaries(job) if job.acks else 0)
+            if job.acks:
+                home = home_of(self._env.view, job.encoded)
+                job.session.wrote(job.encoded, clock, self._sure_primaries(job), home)
+            else:
+                job.session.wrote(job.encoded, clock, 0)
 
     def _sure_primaries(self, job: AnyJob) -> int:
         """How many primaries surely have a write that met its quorum."""

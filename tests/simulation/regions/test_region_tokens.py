@@ -1,0 +1,61 @@
+"""A session token needs the link only where its writes may still be on their way."""
+
+import pytest
+
+from dynamo.core.session_tokens import Session
+from dynamo.errors import DeadlineExceeded
+from tests.simulation.regions.globe import cart, on_globe, options_of
+
+pytestmark = pytest.mark.simulation
+
+KEY = cart("k")
+
+
+@pytest.mark.slow
+def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        wrote, read = Session(), Session()
+        await globe.put("eu1", KEY, "tea", session=wrote)
+        await globe.wait("eu", "us")
+        assert await globe.shown("us1", KEY, read) == {"tea"}
+        await globe.delete("eu1", KEY)
+        await globe.collected(KEY)
+        globe.cut("eu", "us")
+        for at, session in (("eu2", wrote), ("us2", read)):
+            assert await globe.shown(at, KEY, Session.of(session.token())) == set()
+        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+            await globe.shown("us2", KEY, Session.of(wrote.token()))
+
+    on_globe(story)
+
+
+def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_collected():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        for node in globe.worlds["us"].running():
+            node.replica.take_writes(False)
+        session = Session()
+        await globe.put("eu1", KEY, "tea", session=session)
+        assert await globe.shown("us1", KEY, session) == {"tea"}
+        globe.cut("eu", "us")
+        with pytest.raises(DeadlineExceeded, match="no answer from eu"):
+            await globe.shown("us1", KEY, Session.of(session.token()))
+
+    on_globe(story, options_of(10.0))
+
+
+def test_at_level_3_a_token_is_one_that_the_release_before_can_read(monkeypatch):
+    monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 3)
+
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        session = Session()
+        await globe.put("eu1", KEY, "tea", session=session)
+        await globe.shown("eu1", KEY, session)
+        assert session.token().startswith("AQ")  # version 1
+
+    on_globe(story, options_of(10.0))
