@@ -124,6 +124,8 @@ class Dumps:
                 pace.steps += len(encoded) // DECODED_BYTES_PER_STEP
                 if pace.is_due:
                     await pace.pause()
+            for key in given.keys if self._view.regions.fenced else ():
+                self._view.regions.check_takes_writes(key)
             for key in given.keys if self._view.regions.book.prefixes else ():
                 self._view.regions.check_serves(key)
                 self._node.regions.channels.note_detached(key)

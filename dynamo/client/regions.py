@@ -51,14 +51,24 @@ class RegionAdmin:
         among: Sequence[str],
         claims: str = "",
         deletes: Deletes | None = None,
+        even_if_paused: bool = False,
     ) -> Regions:
         """Share a bucket type or one bucket among some regions; among none to end the share.
 
         With `deletes="win"`, a delete in this region also ends the concurrent updates of what it
-        deletes. None keeps what the share has.
+        deletes. None keeps what the share has. `even_if_paused` takes the claims over although a
+        paused region may still decide them.
+
+        To end a share or to leave a region out may not be undone. The `warning` of the status says
+        so.
         """
         asked = Sharing(
-            bucket_type=bucket_type, bucket=bucket, among=[*among], claims=claims, deletes=deletes
+            bucket_type=bucket_type,
+            bucket=bucket,
+            among=[*among],
+            claims=claims,
+            deletes=deletes,
+            even_if_paused=even_if_paused,
         )
         return await self._ask(_post("share", asked), Regions)
 

@@ -1,22 +1,24 @@
 """`dynamo region`: links clusters as regions, shares buckets, and shows how far each is behind."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+import sys
+from collections.abc import Awaitable, Callable, Sequence
 from typing import BinaryIO, Final, TypeVar
 
 import click
 import msgspec
 
 from dynamo.client.client import Client
+from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
 from dynamo.commands.key_options import as_json, examples
-from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.commands.printing import Exit, print_json, printable
 from dynamo.commands.region_options import region_name, region_names
+from dynamo.commands.region_status import print_status, problems_in
 from dynamo.core.regions.book import Card, Deletes
-from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
-from dynamo.core.reports.regions import Regions, SlowKey
+from dynamo.core.regions.changes import leaving_risk, takeover_risk
+from dynamo.core.reports.regions import Regions
 from dynamo.process.text_files import NotText, read_text
-from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import asks_nodes, credentials
 
 TIMEOUT_S: Final = 60.0
@@ -36,6 +38,7 @@ _type = click.option(
     "--type", "bucket_type", callback=_not_empty, help="The bucket type.  [default: default]"
 )
 _bucket = click.option("--bucket", callback=_not_empty, help="One bucket of it; by default all.")
+_yes = click.option("--yes", is_flag=True, help="Do not ask.")
 _other = click.argument("name", callback=region_name)
 
 
@@ -54,7 +57,41 @@ def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -
         async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
             return await request(client.regions)
 
-    return asyncio.run(asked())
+    try:
+        return asyncio.run(asked())
+    except Denied as error:
+        if error.status != 401:
+            raise
+        raise click.ClickException(
+            f"{error}\nChanges of regions need an administrator even while logins are off. On the"
+            " machine of a node, give --config with its settings file."
+        ) from error
+
+
+def _confirmed(urls: Sequence[str], name: str, among: Sequence[str], claims: str = "") -> set[str]:
+    """On a terminal, ask before a change of a share that may not be undone. Scripts are not asked.
+
+    Returns what was confirmed: "leaving", "takeover", both or nothing.
+    """
+    if not (sys.stdin and sys.stdin.isatty()):
+        return set()
+    report = _ask(urls, RegionAdmin.status)
+    here, risks = report.name, {}
+    for before in (one for one in report.shares if one.name == name):
+        if left := [one for one in before.among if one not in (here, *among)]:
+            risk = leaving_risk(name, here, left, is_ended=not among)
+            risks["leaving"] = f"{risk} Stop sharing {name} with {' and '.join(left)}?"
+        paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
+        if paused and before.claims != claims == here:
+            risks["takeover"] = f"{takeover_risk(paused)} Take the claims over?"
+    for question in risks.values():
+        click.confirm(printable(question), abort=True)
+    return {*risks}
+
+
+def _warn(report: Regions, confirmed: set[str]) -> None:
+    if report.warning and "leaving" not in confirmed:
+        click.echo(f"Warning: {printable(report.warning)}", err=True)
 
 
 @region.command(epilog=examples("dynamo region card eu > eu.card"))
@@ -95,6 +132,10 @@ def _shared(bucket_type: str, bucket: str) -> str:
     return bucket_type or "default"
 
 
+def _name(bucket_type: str, bucket: str) -> str:
+    return "/".join(filter(None, (bucket_type, bucket)))
+
+
 @region.command(
     epilog=examples(
         "dynamo region share --type carts --among eu,us",
@@ -120,6 +161,7 @@ def _shared(bucket_type: str, bucket: str) -> str:
     help="Whether a delete in this region wins against concurrent updates of what it deletes."
     "  [default: what the share has; lose for a new one]",
 )
+@_yes
 def share(
     urls: list[str],
     bucket_type: str,
@@ -127,16 +169,31 @@ def share(
     among: list[str],
     claims: str,
     deletes: Deletes | None,
+    yes: bool,
 ) -> None:
     """Share a bucket or a bucket type, or change its regions.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
     must be empty, and answers 503 until it is filled.
+
+    On a terminal it asks before it leaves a region out, or takes the claims from a paused one. In a
+    script the first gives a warning, and the second needs --yes.
     """
     named = _shared(bucket_type, bucket)
-    here = _ask(
-        urls, lambda it: it.share(named, bucket, among=among, claims=claims, deletes=deletes)
-    ).name
+    confirmed = {"takeover"} if yes else _confirmed(urls, _name(named, bucket), among, claims)
+    report = _ask(
+        urls,
+        lambda it: it.share(
+            named,
+            bucket,
+            among=among,
+            claims=claims,
+            deletes=deletes,
+            even_if_paused="takeover" in confirmed,
+        ),
+    )
+    _warn(report, confirmed)
+    here = report.name
     others = ", ".join(name for name in among if name != here)
     click.echo(f"{here} shares it with {others}; `dynamo region status` shows when all regions do")
 
@@ -145,11 +202,23 @@ def share(
 @asks_nodes
 @_type
 @_bucket
-def unshare(urls: list[str], bucket_type: str, bucket: str) -> None:
-    """Stop sharing a bucket or a bucket type. What has crossed stays where it is."""
+@_yes
+def unshare(urls: list[str], bucket_type: str, bucket: str, yes: bool) -> None:
+    """Stop sharing a bucket or a bucket type. What has crossed stays where it is.
+
+    To share it again, this region must first delete its keys, so on a terminal the command asks. In
+    a restored region it lets the bucket take writes again.
+    """
     named = _shared(bucket_type, bucket)
-    here = _ask(urls, lambda regions: regions.share(named, bucket, among=())).name
-    click.echo(f"{here} does not share it any more; in the others, unshare it or change --among")
+    confirmed = set() if yes else _confirmed(urls, _name(named, bucket), ())
+    report = _ask(urls, lambda regions: regions.share(named, bucket, among=()))
+    _warn(report, confirmed)
+    if report.name:
+        click.echo(
+            f"{report.name} does not share it any more; in the others, unshare it or change --among"
+        )
+    else:
+        click.echo("it belongs to this cluster alone now, and takes writes")
 
 
 @region.command(epilog=examples("dynamo region pause us"))
@@ -173,7 +242,7 @@ def resume(urls: list[str], name: str) -> None:
 
 @region.command(epilog=examples("dynamo region remove us --yes"))
 @asks_nodes
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@_yes
 @_other
 def remove(urls: list[str], yes: bool, name: str) -> None:
     """Give a region up for good. Run it in all other regions."""
@@ -212,65 +281,7 @@ def status(urls: list[str], as_json: bool) -> None:
     report = _ask(urls, RegionAdmin.status)
     if as_json:
         print_json(msgspec.to_builtins(report))
-    elif report.name:
-        _print(report)
     else:
-        click.echo("this cluster is no region; `dynamo region card NAME` makes it one")
-    if _problems(report):
+        print_status(report)
+    if problems_in(report):
         raise SystemExit(Exit.UNSETTLED)
-
-
-def _print(report: Regions) -> None:
-    console = plain_console()
-    console.print(f"this is {report.name}")
-    regions = table_of("region", "state", "lag", "queued keys", "compared")
-    for one in report.regions:
-        state = "unreachable" if one.problem else one.state
-        lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
-        ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
-        figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
-        regions.add_row(one.name, state, *figures)
-    shares = table_of("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
-    for it in report.shares:
-        counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
-        shares.add_row(
-            printable(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
-        )
-    for table in (regions, shares):
-        if table.rows:
-            console.print(table)
-    for line in (*_notes(report), *_problems(report)):
-        console.print(printable(line))
-
-
-def _notes(report: Regions) -> Iterator[str]:
-    for one in report.regions:
-        if one.waits_for:
-            yield f"{one.name} is behind: {one.waits_for}"
-        if (slow := one.slow_key) and not slow.problem:
-            part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
-            yield f"{one.name} has {part} of {_described(slow)}"
-    for it in report.shares:
-        if it.other_deletes:
-            others = ", ".join(it.other_deletes)
-            yield f"{it.name}: deletes {it.deletes} in {report.name}, but not in {others}"
-
-
-def _described(slow: SlowKey) -> str:
-    name = f"the key {slow.key!r:.200}" if slow.key else "a key"
-    size_mb, waited_s = slow.size_bytes / 1e6, slow.waited_ms / 1000
-    return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
-
-
-def _problems(report: Regions) -> list[str]:
-    found = [f"{node} does not answer, so the lag is unknown" for node in report.silent]
-    for one in report.regions:
-        if one.problem:
-            found.append(f"{one.name} cannot be reached: {one.problem}")
-            if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
-                found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
-        if one.slow_key and one.slow_key.problem:
-            found.append(f"{one.name} lacks {_described(one.slow_key)}: {one.slow_key.problem}")
-        found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
-    unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
-    return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]

@@ -61,6 +61,8 @@ tests:
       - {series: 'dynamo_store_free_bytes{instance="b"}', values: 1000000-1000x90}
       - {series: 'dynamo_unprotected{instance="c"}', values: 1x90}
       - {series: 'dynamo_clock_in_doubt{instance="d"}', values: 1x90}
+      - {series: 'dynamo_region_clock_difference_seconds{instance="e"}', values: 2x90}
+      - {series: 'dynamo_region_clock_difference_seconds{instance="f"}', values: 0.5x90}
     promql_expr_test:
       - expr: *firing
         eval_time: 90m
@@ -69,3 +71,4 @@ tests:
           - {labels: '{alertname="DynamoFillsUp",instance="b"}', value: 1}
           - {labels: '{alertname="DynamoUnprotected",instance="c"}', value: 1}
           - {labels: '{alertname="DynamoClockInDoubt",instance="d"}', value: 1}
+          - {labels: '{alertname="DynamoRegionClocksDiffer",instance="e"}', value: 1}

@@ -1,6 +1,6 @@
 """What an operator may change in the book. Each function returns the new book, or refuses."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -72,6 +72,7 @@ class Sharing(
         claims: the region that decides claims, or "each"; "" if none may.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.
             If left out, a share keeps what it has, and a new one has "lose".
+        even_if_paused: take the claims over although a paused region may still decide them.
     """
 
     bucket_type: Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
@@ -79,6 +80,7 @@ class Sharing(
     among: Annotated[list[Name], msgspec.Meta(max_length=REGIONS_MAX)] = []
     claims: Annotated[str, msgspec.Meta(max_length=64)] = ""
     deletes: Deletes | None = None
+    even_if_paused: bool = False
 
     @property
     def names(self) -> Bucket:
@@ -163,7 +165,8 @@ def with_state(book: Book, name: str, state: State) -> Book:
     """Pause, resume or remove a region."""
     region = book.regions[other_region(book, name)]
     if state == "removed":
-        bare = replace(region.card, addresses=(), authority="")
+        # With its authority it gets as far as the handshake, and hears that it was removed.
+        bare = replace(region.card, addresses=())
         return book.with_region(
             replace(region, card=bare, version=region.version + 1, is_removed=True)
         )
@@ -217,7 +220,12 @@ def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -
 
 
 def with_share(
-    book: Book, share: Share, theirs: Mapping[RegionId, Share], *, is_empty: bool
+    book: Book,
+    share: Share,
+    theirs: Mapping[RegionId, Share],
+    *,
+    is_empty: bool,
+    is_undone: bool = False,
 ) -> Book:
     """Begin or change a share.
 
@@ -226,6 +234,7 @@ def with_share(
         share: from `drafted`.
         theirs: what its other regions share with this one under its prefix.
         is_empty: whether no node of this region holds anything of it.
+        is_undone: whether no key can have been collected without the regions that are named again.
     """
     before = book.shares.get(share.origin)
     if before is None and theirs:
@@ -234,17 +243,58 @@ def with_share(
             name = book.name_of(first)
             raise BadRequest(
                 f"{share} is not empty in {book.name}, and {name} has shared it first. Only the"
-                f" first region may have data: run `dynamo region unshare` in {name} and begin"
-                " here, or delete its keys here. Deleted and expired keys count until they are"
-                " collected, so repeat this command in a few minutes"
+                " first region may have data: export the keys here if you need them, and delete"
+                " them. They count until they are collected, so repeat this command in a few"
+                f" minutes. Only if {name} has no data in it, unshare it there and begin here"
             )
         share = replace(share, origin=founded.origin, stage=Stage.JOINING)
     for region, other in theirs.items():
-        if conflict := _conflict(book, share, before, region, other):
+        is_back = bool(before and region not in before.among and other.stage != Stage.JOINING)
+        if conflict := _conflict(book, share, region, other, is_foreign=is_back and not is_undone):
             raise BadRequest(f"{share} cannot be shared: {conflict}")
     if before and _chosen(before) == _chosen(share):
         return book
     return book.with_share(share)
+
+
+def check_takeover(book: Book, share: Share, asked: Sharing) -> None:
+    """Check that this region takes the claims from a paused one only if that was asked for."""
+    before = book.shares.get(share.origin)
+    paused = [book.name_of(one) for one in book.others(share) if one not in book.linked]
+    if before and before.claims != share.claims == book.me and paused and not asked.even_if_paused:
+        raise BadRequest(f"{takeover_risk(paused)} To take the claims over anyway, give --yes")
+
+
+def takeover_risk(paused: Sequence[str]) -> str:
+    """What an operator accepts by taking the claims over from paused regions."""
+    return (
+        f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"
+        " there can get a second holder here, until the same command is run there."
+    )
+
+
+def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) -> str:
+    """What follows if a region ends a share, or leaves some regions out of it."""
+    names = " and ".join(left)
+    if is_ended:
+        return f"To share {share} with {names} again, {here} must first delete all its keys."
+    return (
+        f"{names} can be named again only until the other regions leave it out too. After that it"
+        f" must first delete all its keys of {share}."
+    )
+
+
+def warning_of(book: Book, changed: Book, prefix: bytes) -> str:
+    """What a change of a share has done that may not be undone; "" if nothing."""
+    before, after = (one.entries.get(prefix.hex()) for one in (book, changed))
+    if before is None or after is None or before.stage is Stage.ENDED:
+        return ""
+    is_ended = after.stage is Stage.ENDED
+    left = [book.name_of(one) for one in book.others(before) if is_ended or one not in after.among]
+    if not left:
+        return ""
+    risk = leaving_risk(str(before), book.name, left, is_ended=is_ended)
+    return f"{book.name} has stopped sharing {before} with {' and '.join(left)}. {risk}"
 
 
 def _chosen(share: Share) -> tuple[object, ...]:
@@ -252,12 +302,9 @@ def _chosen(share: Share) -> tuple[object, ...]:
     return share.among, share.claims, share.deletes_win
 
 
-def _conflict(
-    book: Book, share: Share, before: Share | None, region: RegionId, other: Share
-) -> str:
-    name = book.name_of(region)
-    is_back = before is not None and region not in before.among and other.stage != Stage.JOINING
-    if other.origin != share.origin or is_back:
+def _conflict(book: Book, share: Share, region: RegionId, other: Share, *, is_foreign: bool) -> str:
+    name, before = book.name_of(region), book.shares.get(share.origin)
+    if other.origin != share.origin or is_foreign:
         return (
             f"{name} has a copy of its own, which may hold deleted values. Run `dynamo region"
             f" unshare` in {name} and empty it there; then share it here first"

@@ -1,4 +1,4 @@
-"""The facts about regions: the book, the marks, and each node's inner actors.
+"""The facts about regions: the book, the marks, the fences, and each node's inner actors.
 
 A *mark* is a number that a region raises while dead keys are collected, and that the others
 remember. A region whose disks show a lower one is back from the past (`node/regions/marks.py`).
@@ -16,6 +16,7 @@ from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.regions.book import EACH, NAME, Book, RegionId, decode_as, join_books, united
+from dynamo.core.regions.fences import FENCE, Fences
 from dynamo.errors import BadRequest, NotReady
 
 MARKS: Final = REGIONS + b"marks"
@@ -94,12 +95,16 @@ class RegionFacts:
 
     Attributes:
         received_ms: this region has all that another has acknowledged before this instant.
+        fenced: the prefixes that take no writes, with the reasons (`fences.py`).
     """
 
     def __init__(self) -> None:
         self.book = Book()
         self.marks = Marks()
         self.received_ms: dict[RegionId, int] = {}
+        self.fences = Fences()
+        self.fenced: Mapping[bytes, str] = {}
+        self._answering: set[RegionId] = set()
         self._inner: dict[str, Inner] = {}
 
     @property
@@ -120,6 +125,24 @@ class RegionFacts:
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")
             self._inner[node] = decode_as(fact.body, Inner)
+        elif fact.name.startswith(FENCE):
+            self.fences.apply(fact)
+        self.fenced = self.fences.reasons(self.book, self._answering)
+
+    def pinged(self, region: RegionId, *, answers: bool) -> None:
+        """Whether a region answers this node."""
+        (self._answering.add if answers else self._answering.discard)(region)
+        self.fenced = self.fences.reasons(self.book, self._answering)
+
+    def check_takes_writes(self, key: bytes) -> None:
+        """Check that a key is not fenced.
+
+        Raises:
+            NotReady: it is.
+        """
+        for prefix, reason in self.fenced.items():
+            if key.startswith(prefix):
+                raise NotReady(reason)
 
     def check_serves(self, key: bytes) -> None:
         """Check that clients may use a key or bucket.

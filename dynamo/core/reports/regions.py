@@ -98,12 +98,16 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         regions: the others.
         shares: what this region shares.
         silent: its nodes that have not answered.
+        fenced: for each bucket that takes no writes, why, and what to do.
+        warning: in the answer to a change, what may not be undone of it; otherwise "".
     """
 
     name: str = ""
     regions: list[RegionStatus] = []
     shares: list[ShareStatus] = []
     silent: list[str] = []
+    fenced: list[str] = []
+    warning: str = ""
 
     def dead_keys(self, region: str) -> int:
         """The dead keys that cannot be collected without a region."""
@@ -155,7 +159,8 @@ def of_all(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
                 dead_keys=sum(one.dead_keys for one in alike),
             )
         )
-    return Regions(name=own.name, regions=regions, shares=shares, silent=silent)
+    fenced = sorted({reason for one in reports for reason in one.fenced})
+    return Regions(name=own.name, regions=regions, shares=shares, silent=silent, fenced=fenced)
 
 
 def slowest(keys: Iterable[SlowKey | None]) -> SlowKey | None:

@@ -7,12 +7,13 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from dynamo.core.cluster.facts import MEMBER, Fact
+from dynamo.core.cluster.facts import MEMBER, REGIONS, Fact
 from dynamo.core.cluster.lineage import forget_start
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
 from dynamo.core.regions.book import NAME as BOOK
 from dynamo.core.regions.book import Book
+from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError, HandshakeRefused, PeerError, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -25,15 +26,25 @@ CHECK_S = 0.5
 async def forget_originals(marks: Marks, memory: FactStore) -> None:
     """Remove the start numbers of the original's nodes from the disk of a detached copy.
 
-    The copy is no region, and shares nothing.
+    The copy is no region. What its original shared is fenced (`core/regions/fences.py`).
 
     Raises:
         StorageError: the disk failed.
         Overloaded: too many writes wait for the disk.
     """
     if marks.lineage.knows_originals:
-        await asyncio.gather(*map(memory.write, _without_starts(memory.load())))
+        facts = [*memory.load()]
+        for changed in (_fences(facts), _without_starts(facts)):  # the book goes after the fences
+            await asyncio.gather(*map(memory.write, changed))
         marks.rewrite(replace(marks.lineage, knows_originals=False))
+
+
+def _fences(facts: Iterable[Fact]) -> list[Fact]:
+    known = RegionFacts()
+    for fact in (one for one in facts if one.name[:1] == REGIONS):
+        with suppress(CodecError):
+            known.apply(fact)
+    return known.fences.after_restore(known.book)
 
 
 def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:

@@ -68,6 +68,7 @@ class Link:
 
     Attributes:
         handlers: the requests that other regions may make.
+        expulsions: see `RegionGreeter`.
     """
 
     def __init__(
@@ -89,6 +90,7 @@ class Link:
         self._contacts: dict[RegionId, Contact] = {}
         self._instances = Instances(silence_s=0)
         self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
+        self.expulsions = self._greeter.expulsions
         wire.trust(lambda: [one.card for one in view.regions.book.regions.values()])
         self._peers = Peers(
             wire,

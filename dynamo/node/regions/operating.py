@@ -3,50 +3,34 @@
 import asyncio
 import random
 from functools import partial
-from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from dynamo.config import ClusterConfig, NodeConfig
-from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import (
     ADDRESSES_MAX,
-    DELETES_LEVEL,
     LEVEL,
-    Book,
     Card,
     RegionId,
     Share,
     Stage,
     decode_as,
-    join_books,
 )
 from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
 from dynamo.core.reports.regions import Regions, of_all
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, UnknownBucketType
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
-from dynamo.node.membership.cluster_view import FACTS_MAX
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.regions.channels import Channels
 from dynamo.node.regions.reporting import Reporting
+from dynamo.node.regions.share_changes import POLL_S, ShareChanges
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionFlush, RegionShares
+from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.settings import parse_address
-
-POLL_S: Final = 0.1
-
-DIAL_S_MAX: Final = 5.0
-"""A share may be asked for right after a card was added."""
-
-CATCH_UP_S_MAX: Final = 20.0
-
-TRIES_MAX: Final = 5
-
-BOOK_BYTES_MAX: Final = 200_000
 
 
 class Operating(Part):
@@ -65,6 +49,7 @@ class Operating(Part):
         self._around = around
         self._view = around.view
         self._channels = channels
+        self._shares = ShareChanges(around, rng)
         self._wire = wire
         self._rng = rng
         self._cluster = cluster
@@ -81,13 +66,6 @@ class Operating(Part):
         partitions = range(self._view.ring.partitions if prefix else 0)
         holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
         return Prospect(str(self._address or ""), holds, msgspec.json.encode(self._report()))
-
-    async def _publish(self, book: Book) -> None:
-        self._view.require_level(LEVEL, "a region")
-        if book != self._around.book:
-            if len((fact := book.to_fact()).body) > BOOK_BYTES_MAX:
-                raise BadRequest("too many regions and shares were added in this cluster's life")
-            await self._around.publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def status(self) -> Regions:
         """How the regions stand, by all nodes of this one."""
@@ -115,7 +93,7 @@ class Operating(Part):
             _checked(asked.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
-        await self._publish(changes.with_name(self._around.book, asked.name, identity))
+        await self._around.publish_book(changes.with_name(self._around.book, asked.name, identity))
         return Card(
             name=self._around.book.name,
             identity=self._around.book.me,
@@ -130,99 +108,22 @@ class Operating(Part):
         self._view.require_level(LEVEL, "a region")
         _checked([*card.addresses])
         book, partitions = self._around.book, self._cluster.partitions
-        await self._publish(changes.with_card(book, card, partitions, has_tls=self._wire.has_tls))
+        await self._around.publish_book(
+            changes.with_card(book, card, partitions, has_tls=self._wire.has_tls)
+        )
         return await self.status()
 
     async def turn(self, asked: Turn) -> Regions:
         """Pause, resume or remove a region."""
-        await self._publish(changes.with_state(self._around.book, asked.region, asked.state))
+        await self._around.publish_book(
+            changes.with_state(self._around.book, asked.region, asked.state)
+        )
         return await self.status()
 
     async def share(self, asked: Sharing) -> Regions:
-        """Begin, change or end a share.
-
-        Raises:
-            NotReady: a node of this region, or another region of the share, does not answer; or
-                this region is to take over the claims, and may lack some.
-        """
-        if not asked.among:
-            await self._publish(changes.without_share(self._around.book, asked))
-            return await self.status()
-        if asked.deletes == "win":
-            self._view.require_level(DELETES_LEVEL, "`--deletes win`")
-        for _ in range(TRIES_MAX):
-            if await self._has_shared(asked):
-                return await self.status()
-        raise NotReady("the shares have changed meanwhile: try again")
-
-    async def _has_shared(self, asked: Sharing) -> bool:
-        """False if the book changed while others were asked, as when another share was filled."""
-        around, book = self._around, self._around.book
-        share = changes.drafted(book, asked, self._properties(asked), self._rng.randbytes(8))
-        offered = {
-            region: await self._offered(region, share.prefix) for region in book.others(share)
-        }
-        theirs = {region: one for region, one in offered.items() if one is not None}
-        is_joining = theirs and share.origin not in book.shares
-        prospects = await around.ask_all(ReadProspect(share.prefix if is_joining else b""))
-        if around.book.entries != book.entries:
-            return False
-        is_empty = not any(one.holds for one in prospects.values())
-        changed = changes.with_share(around.book, share, theirs, is_empty=is_empty)
-        before = book.shares.get(share.origin)
-        if before and before.stage is Stage.SERVING and before.claims != share.claims == book.me:
-            await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
-        await self._publish(join_books(around.book, changed))
-        return True
-
-    async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
-        """Wait for the claims that these regions have decided, or they could be won again here."""
-        around, flush = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
-        until_s = around.clock_s() + CATCH_UP_S_MAX
-        for region in regions:
-            while not await self._has_flushed(region, flush):
-                if around.clock_s() > until_s:
-                    raise NotReady(
-                        f"{around.book.name} may lack claims that were won in"
-                        f" {around.book.name_of(region)}: run `dynamo region wait"
-                        f" {around.book.name}` there, and then this again"
-                    )
-                await asyncio.sleep(POLL_S)
-
-    async def _has_flushed(self, region: RegionId, flush: RegionFlush) -> bool:
-        try:
-            return (await self._around.link.call(region, flush)).is_done
-        except DynamoError:
-            return False
-
-    def _properties(self, asked: Sharing) -> Properties:
-        book, names = self._view.properties, asked.names
-        if (properties := book.of(names)) is None:
-            raise UnknownBucketType(names.bucket_type)
-        if names.bucket_type == REDIS_TYPE and not asked.claims:
-            raise BadRequest(
-                "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
-                " regions then refuse, or `--claims each` for one winner in each region"
-            )
-        for bucket, own in book.in_use().items():
-            is_part = changes.prefix_of(bucket).startswith(asked.prefix)
-            if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
-                name = bucket.bucket.decode(errors="replace")
-                raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
-        return properties
-
-    async def _offered(self, region: RegionId, prefix: bytes) -> Share | None:
-        """What a region shares with this one under a prefix. The prefix is not sent."""
-        link, until_s = self._around.link, self._around.clock_s() + DIAL_S_MAX
-        while not link.is_up(region) and self._around.clock_s() < until_s:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
-        try:
-            held = await link.call(region, RegionShares())
-        except DynamoError as error:
-            name, why = self._around.book.name_of(region), link.contact(region).problem or error
-            raise NotReady(f"the region {name} cannot be reached: {why}") from error
-        shares = (decode_as(encoded, Share) for encoded in held.shares)
-        return next((share for share in shares if share.prefix == prefix), None)
+        """Begin, change or end a share; see `ShareChanges.make`."""
+        warning = await self._shares.make(asked)
+        return replace(await self.status(), warning=warning)
 
     async def wait(self, asked: Awaited) -> Regions:
         """Wait until a region serves all that was acknowledged here before.

@@ -5,7 +5,9 @@ its authority. These are fetched when the hash changes.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,11 +15,13 @@ from msgspec.structs import replace
 
 from dynamo.core.ids import is_node_id
 from dynamo.core.regions.book import RegionId, Share, decode_as
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.regions.marks import Marking
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Pong, RegionShares
 from dynamo.rpc.regions.wire import RegionWire
+
+log = logging.getLogger(__name__)
 
 PING_S: Final = 1.0
 
@@ -67,7 +71,23 @@ class Pinging:
         pong = await around.link.ping(region) if region in around.book.linked else None
         if pong is not None:
             await self._take_up(region, pong, around.ms_since(sent_s))
+        await self._fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)
+
+    async def _fence(self, region: RegionId, *, has_answered: bool) -> None:
+        """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
+        around, facts = self._around, self._around.view.regions
+        facts.pinged(region, answers=around.link.is_up(region))
+        known = facts.fences.refusal_by(region)
+        refusal = around.link.expulsions.pop(region, known)
+        if (reason := "" if has_answered else refusal) != known:
+            log.warning(
+                "a region %s this one",
+                "refuses" if reason else "accepts",
+                extra={"reason": reason, "region": around.book.name_of(region)},
+            )
+            with suppress(Overloaded):  # the next dial is refused too
+                await around.publish(facts.fences.refused(region, reason))
 
     async def _take_up(self, region: RegionId, pong: Pong, took_ms: int) -> None:
         around, facts, heard = self._around, self._around.view.regions, self.heard[region]

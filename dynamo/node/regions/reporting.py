@@ -42,7 +42,8 @@ class Reporting(Part):
         book = self._around.book
         regions = sorted(map(self._status_of, book.regions), key=lambda one: (one.name, one.state))
         shares = [*map(self._share_status, book.shares.values())]
-        report = Regions(name=book.name, regions=regions, shares=shares)
+        fenced = [*self._view.regions.fenced.values()]
+        report = Regions(name=book.name, regions=regions, shares=shares, fenced=fenced)
         return report if names_keys else report.without_keys()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
@@ -150,6 +151,11 @@ class Reporting(Part):
                 "region_shares_unsettled",
                 "shares that serve no client yet, or on which the regions disagree",
                 lambda: sum(bool(s.problem) or s.stage != "serving" for s in report().shares),
+            ),
+            Gauge(
+                "region_shares_fenced",
+                "shares that take no writes, since this region was restored or is refused",
+                lambda: len(self._view.regions.fenced),
             ),
             Gauge(
                 "region_dead_keys",

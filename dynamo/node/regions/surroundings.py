@@ -5,13 +5,14 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from msgspec.structs import replace
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import NodeId
-from dynamo.core.regions.book import Book, RegionId, Share
-from dynamo.errors import DynamoError, NotReady, OutcomeUnknown
+from dynamo.core.regions.book import LEVEL, Book, RegionId, Share
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
@@ -24,6 +25,8 @@ from dynamo.node.tasks import woken
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.storage.objects import ObjectStore
+
+BOOK_BYTES_MAX: Final = 200_000
 
 
 @dataclass(slots=True)
@@ -157,6 +160,19 @@ class Surroundings:
     async def publish(self, fact: Fact) -> None:
         """Publish a fact of a job. If the disk is slow, it is stored later."""
         with suppress(OutcomeUnknown):
+            await self.publisher.publish(fact, peers_max=FACTS_MAX)
+
+    async def publish_book(self, book: Book) -> None:
+        """Publish what an operator has changed.
+
+        Raises:
+            BadRequest: the book is too large.
+            RequestError: the level is too low, or as for `Publisher.publish`.
+        """
+        self.view.require_level(LEVEL, "a region")
+        if book != self.book:
+            if len((fact := book.to_fact()).body) > BOOK_BYTES_MAX:
+                raise BadRequest("too many regions and shares were added in this cluster's life")
             await self.publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def pause_after(self, states: Sequence[bytes]) -> None:

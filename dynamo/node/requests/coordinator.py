@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.codec import decode_clock, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.operations import Result, Update, may_claim, touch_from_now
+from dynamo.core.datatypes.operations import Result, Script, Update, may_claim, touch_from_now
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, encode_key
@@ -158,6 +158,8 @@ class Coordinator:
             Overloaded: this node has too much to do; definite.
         """
         encoded, context = self._encoded(key), context or {}
+        if self._regions.fenced:
+            self._regions.check_takes_writes(encoded)
         if session is not None and conflicts is not Conflicts.SIBLINGS:
             context = session.covering(encoded, context)
         job = Job(self._begin, _written, key, encoded, self._clock_s() + timeout_s, trace, session)
@@ -187,6 +189,10 @@ class Coordinator:
         """
         self._env.view.require_level(2, "a data type")
         encoded, until_s = self._encoded(key), self._clock_s() + timeout_s
+        if self._regions.fenced and not all(
+            type(one) is Script and one.is_read_only for one in update.operations
+        ):
+            self._regions.check_takes_writes(encoded)
         if self._regions.book.prefixes and any(map(may_claim, update.operations)):
             self._regions.check_claims(encoded)
         read, write = quorums_for(update, read, write)

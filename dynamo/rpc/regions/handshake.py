@@ -21,6 +21,8 @@ from dynamo.rpc.frames import Body, frame
 from dynamo.rpc.handshake import Judgement, Process, parts_of
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
+# A dialler knows by these words, which release 0.3.0 sends too, that it is refused for good.
+_REMOVED = "{} has removed {}"
 _RESTORED = (
     "{} runs on disks from the past, and may hold deleted values: remove it in the other regions,"
     " and let it join as a new cluster"
@@ -70,6 +72,7 @@ class RegionGreeter:
     Attributes:
         node_id: of this node.
         answered: by the name dialled, the region and node that have answered last.
+        expulsions: by region, its last refusal if that is for good.
     """
 
     def __init__(
@@ -84,6 +87,7 @@ class RegionGreeter:
         """`unfit` says why this node must not use the link now; "" if it may."""
         self.node_id = node_id
         self.answered: dict[NodeId, tuple[RegionId, str]] = {}
+        self.expulsions: dict[RegionId, str] = {}
         self._facts = facts
         self._program = program
         self._unfit = unfit
@@ -93,10 +97,17 @@ class RegionGreeter:
         """Why this node does not talk to a node of another region now; "" if it does."""
         book = self._facts.book
         known, here = book.regions.get(region), book.name or "this cluster"
+        if not book.me and self._facts.fences.restored:
+            return (
+                "a backup or clone runs at its address: `dynamo region remove` it here, and let it"
+                " join as a new region"
+            )
         if known is None:
             return f"{here} has not added the card of {name}: run `dynamo region add` there"
-        if known.state != "linked":
-            return f"{here} has {known.state} {known.card.name}"
+        if known.is_removed:
+            return _REMOVED.format(here, known.card.name)
+        if known.state == "paused":
+            return f"{here} has paused {known.card.name}"
         if node in known.gone:
             return f"{node} was removed from {known.card.name}"
         return self._unfit()
@@ -148,14 +159,27 @@ class RegionGreeter:
         """
         _, rest = parts_of(body, "answer to a hello")
         if len(rest) > 1 and rest[0] is False:
-            raise HandshakeRefused("".join(filter(str.isprintable, str(rest[1])[:500])))
+            raise self._refused(
+                wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
+            )
         theirs = _greeting_in(rest, True)
         if theirs.region != self._facts.book.named(wanted.split("/")[0]):
             raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
         if refusal := self._judge(theirs, proven):
-            raise HandshakeRefused(refusal)
+            raise self._refused(wanted, proven, refusal)
         self.answered[wanted] = theirs.region, theirs.node
         return Process(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+
+    def _refused(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
+        """The error of a dial. A refusal for good is noted, if it is surely that region's."""
+        book, name = self._facts.book, wanted.split("/")[0]
+        region = book.named(name) or RegionId("")
+        is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
+        is_for_good = reason in (_REMOVED.format(name, book.name), _RESTORED.format(book.name))
+        # A node that is starting may not have heard the marks yet.
+        if is_for_good and (is_proven or not self._has_tls) and not self._unfit():
+            self.expulsions[region] = reason
+        return HandshakeRefused(reason)
 
     # -- the listener --
 

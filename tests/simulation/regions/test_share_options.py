@@ -1,13 +1,19 @@
 """What an operator can change in a share that has data."""
 
-import pytest
+import asyncio
 
+import pytest
+from msgspec.structs import replace
+
+from dynamo.core.datatypes.operations import SetText
 from dynamo.core.regions.changes import Sharing
-from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
+from dynamo.errors import BadRequest
+from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 
 pytestmark = pytest.mark.simulation
 
 KEY = cart("k")
+ALL = ("eu", "us", "asia")
 CALM = options_of(10.0)
 
 
@@ -28,5 +34,54 @@ def test_each_region_chooses_whether_its_deletes_win_and_keeps_its_choice():
         await globe.wait("us", "eu")
         assert await globe.shown("eu1", KEY) == {"before", "after"}
         assert (await share_again(globe, "eu", deletes="lose")).deletes == "lose"
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("us_does", ["nothing", "the same", "remove"])
+def test_a_forgotten_region_can_be_named_again_until_keys_may_have_been_collected(us_does):
+    async def story(globe):
+        await globe.link(*ALL)
+        await globe.share(*ALL)
+        asked = Sharing(bucket_type=CARTS, among=["eu", "us"])
+        assert "with asia" in (await globe.operate("eu", lambda it: it.share(asked))).warning
+        await globe.put("eu1", KEY, "meanwhile")
+        if us_does == "nothing":
+            await share_again(globe, "eu", ALL)
+            await globe.wait("eu", "asia")
+            assert await globe.shown("asia1", KEY) == {"meanwhile"}
+            return
+        await (
+            globe.turn("us", "asia", "removed") if us_does == "remove" else share_again(globe, "us")
+        )
+        with pytest.raises(BadRequest, match="may hold deleted values"):
+            await share_again(globe, "eu", ALL)
+
+    on_globe(story, CALM)
+
+
+def test_claims_are_taken_from_a_paused_region_only_if_that_is_asked_for():
+    async def story(globe):
+        await globe.link("eu", "us")
+        database = {"bucket_type": "redis", "bucket": "0", "among": ["eu", "us"]}
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="eu")
+        globe.cut("eu", "us")
+        await globe.turn("us", "eu", "paused")
+        moved = Sharing(**database, claims="us")
+        with pytest.raises(BadRequest, match="second holder"):
+            await globe.operate("us", lambda it: it.share(moved))
+        await globe.operate("us", lambda it: it.share(replace(moved, even_if_paused=True)))
+        claim = SetText(b"me", only_if="missing")
+        assert (await globe.update("us1", redis("lock"), claim)).number == 1
+
+        globe.heal("eu", "us")
+        await globe.turn("us", "eu", "linked")
+        await globe.wait("us", "eu")
+        await asyncio.sleep(3)
+        assert "both eu and us decide" in (await globe.status("eu")).shares[0].problem
+        await globe.operate("eu", lambda it: it.share(moved))
+        await asyncio.sleep(3)
+        assert not (await globe.status("eu")).shares[0].problem
 
     on_globe(story, CALM)

@@ -1,0 +1,68 @@
+"""Prints the status of regions and shares."""
+
+from collections.abc import Iterator
+
+from dynamo.commands.printing import printable, table_of
+from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
+from dynamo.core.reports.regions import Regions, SlowKey
+from dynamo.terminal.console import plain_console
+
+
+def print_status(report: Regions) -> None:
+    """Print the tables, and below them what needs attention."""
+    console = plain_console()
+    no_region = "this cluster is no region; `dynamo region card NAME` makes it one"
+    console.print(f"this is {report.name}" if report.name else no_region)
+    regions = table_of("region", "state", "lag", "queued keys", "compared")
+    for one in report.regions:
+        state = "unreachable" if one.problem else one.state
+        lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
+        ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
+        figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
+        regions.add_row(one.name, state, *figures)
+    shares = table_of("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
+    for it in report.shares:
+        counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
+        shares.add_row(
+            printable(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
+        )
+    for table in (regions, shares):
+        if table.rows:
+            console.print(table)
+    for line in (*_notes(report), *problems_in(report)):
+        console.print(printable(line))
+
+
+def _notes(report: Regions) -> Iterator[str]:
+    for one in report.regions:
+        if one.waits_for:
+            yield f"{one.name} is behind: {one.waits_for}"
+        if (slow := one.slow_key) and not slow.problem:
+            part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
+            yield f"{one.name} has {part} of {_described(slow)}"
+    for it in report.shares:
+        if it.other_deletes:
+            others = ", ".join(it.other_deletes)
+            yield f"{it.name}: deletes {it.deletes} in {report.name}, but not in {others}"
+
+
+def _described(slow: SlowKey) -> str:
+    name = f"the key {slow.key!r:.200}" if slow.key else "a key"
+    size_mb, waited_s = slow.size_bytes / 1e6, slow.waited_ms / 1000
+    return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
+
+
+def problems_in(report: Regions) -> list[str]:
+    """What is not in order."""
+    found = [*report.fenced]
+    found += [f"{node} does not answer, so the lag is unknown" for node in report.silent]
+    for one in report.regions:
+        if one.problem:
+            found.append(f"{one.name} cannot be reached: {one.problem}")
+            if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
+                found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
+        if one.slow_key and one.slow_key.problem:
+            found.append(f"{one.name} lacks {_described(one.slow_key)}: {one.slow_key.problem}")
+        found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
+    unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
+    return found + [f"{it.name}: {it.problem or 'it answers 503 until filled'}" for it in unsettled]

@@ -1,0 +1,101 @@
+"""Fences: facts by which a cluster refuses the writes that it knows would never cross.
+
+restored   A backup or clone is no region (`node/membership/copies.py`). Each bucket that its
+           original shared is fenced, until an operator unshares it.
+refused    Another region has removed this one, or has found it on old disks. A share with that
+           region is fenced while none of its regions answers, until that region is removed here.
+
+Reads go on, so that the data can be exported. Release 0.3.0 stores these facts and ignores them.
+"""
+
+from collections.abc import Set
+from typing import Final
+
+import msgspec
+
+from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.regions.book import Book, RegionId, decode_as
+
+FENCE: Final = REGIONS + b"fence/"
+_RESTORED: Final = FENCE + b"restored/"
+_REFUSED: Final = FENCE + b"refused/"
+
+
+class Fence(msgspec.Struct, frozen=True):
+    """One fence.
+
+    Attributes:
+        version: rises with every change.
+        reason: why it stands; "" once it is lifted.
+    """
+
+    version: int = 0
+    reason: str = ""
+
+
+class Fences:
+    """The fences that a node knows."""
+
+    def __init__(self) -> None:
+        self._fences: dict[bytes, Fence] = {}
+
+    def apply(self, fact: Fact) -> None:
+        """Take up a fact whose name begins with `FENCE`.
+
+        Raises:
+            CodecError: it is malformed.
+        """
+        self._fences[fact.name] = decode_as(fact.body, Fence)
+
+    @property
+    def restored(self) -> dict[bytes, str]:
+        """The prefixes that are fenced since a restore, with the reasons."""
+        return {
+            name.removeprefix(_RESTORED): fence.reason
+            for name, fence in sorted(self._fences.items())
+            if fence.reason and name.startswith(_RESTORED)
+        }
+
+    def refusal_by(self, region: RegionId) -> str:
+        """Why a region refuses this one for good; "" if it does not."""
+        return self._fences.get(_REFUSED + region.encode(), Fence()).reason
+
+    def reasons(self, book: Book, answering: Set[RegionId]) -> dict[bytes, str]:
+        """The prefixes that take no writes, each with what a client or operator is told."""
+        found = self.restored
+        for share in book.shares.values():
+            others = book.others(share)
+            refusing = next(filter(self.refusal_by, others), None)
+            if refusing and answering.isdisjoint(others):
+                name = book.name_of(refusing)
+                found[share.prefix] = (
+                    f"{share} takes no writes in {book.name}, since they would never cross:"
+                    f" {self.refusal_by(refusing)}. Send its clients to {name}, or go on alone with"
+                    f" `dynamo region remove {name}` in {book.name}"
+                )
+        return found
+
+    def after_restore(self, original: Book) -> list[Fact]:
+        """The fences of a backup or clone that has the book of its original."""
+        facts = []
+        for share in original.shares.values():
+            if others := ", ".join(map(original.name_of, original.others(share))):
+                reason = (
+                    f"{share} takes no writes, since they would never cross: this cluster is a"
+                    f" backup or clone of {original.name}, which shared it with {others}. Send its"
+                    " clients there, or go on alone with `dynamo region unshare` here"
+                )
+                facts.append(self._changed(_RESTORED + share.prefix, reason))
+        return facts
+
+    def released(self, prefix: bytes) -> Fact:
+        """Lifts the fence that a restore has set."""
+        return self._changed(_RESTORED + prefix, "")
+
+    def refused(self, region: RegionId, reason: str) -> Fact:
+        """Says that a region refuses this one for good; or with "" that it does not."""
+        return self._changed(_REFUSED + region.encode(), reason)
+
+    def _changed(self, name: bytes, reason: str) -> Fact:
+        fence = Fence(self._fences.get(name, Fence()).version + 1, reason)
+        return Fact(name, fence.version.to_bytes(8), msgspec.msgpack.encode(fence))

@@ -1,0 +1,179 @@
+"""Begins, changes and ends shares, after asking the own nodes and the other regions.
+
+A region that was left out of a share may hold values that were collected since, so it comes back
+only empty. But nothing is collected while the regions differ in their terms (`proof.py`). So the
+mistake can be undone as long as another region of the share still has the former terms.
+"""
+
+import asyncio
+import logging
+import random
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.regions import changes
+from dynamo.core.regions.book import (
+    DELETES_LEVEL,
+    RegionId,
+    Share,
+    Stage,
+    decode_as,
+    join_books,
+    overlap,
+)
+from dynamo.core.regions.changes import Sharing
+from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
+from dynamo.node.membership.cluster_view import FACTS_MAX
+from dynamo.node.regions.proof import settle_s
+from dynamo.node.regions.surroundings import Surroundings
+from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares
+
+log = logging.getLogger(__name__)
+
+POLL_S: Final = 0.1
+
+DIAL_S_MAX: Final = 5.0
+"""A share may be asked for right after a card was added."""
+
+CATCH_UP_S_MAX: Final = 20.0
+
+TRIES_MAX: Final = 5
+
+
+class ShareChanges:
+    """Changes the shares in the book of this region."""
+
+    def __init__(self, around: Surroundings, rng: random.Random) -> None:
+        self._around = around
+        self._view = around.view
+        self._rng = rng
+
+    async def make(self, asked: Sharing) -> str:
+        """Make a change. Returns a warning if it may not be undone.
+
+        Raises:
+            BadRequest: it is a mistake, and nothing was changed.
+            NotReady: a node of this region, or a linked region of the share, does not answer; or
+                this region is to take over the claims, and may lack some.
+        """
+        around, before, fences = self._around, self._around.book, self._view.regions.fences
+        if not asked.among and asked.prefix in fences.restored:
+            await around.publisher.publish(fences.released(asked.prefix), peers_max=FACTS_MAX)
+            return ""
+        for prefix, reason in fences.restored.items():
+            if overlap(prefix, asked.prefix):
+                raise BadRequest(f"{reason}; unshare it by that name first")
+        if asked.among:
+            await self._share(asked)
+        else:
+            await around.publish_book(changes.without_share(before, asked))
+        if warning := changes.warning_of(before, around.book, asked.prefix):
+            log.warning("a share has lost a region", extra={"reason": warning})
+        return warning
+
+    async def _share(self, asked: Sharing) -> None:
+        if asked.deletes == "win":
+            self._view.require_level(DELETES_LEVEL, "`--deletes win`")
+        for _ in range(TRIES_MAX):
+            if await self._has_shared(asked):
+                return
+        raise NotReady("the shares have changed meanwhile: try again")
+
+    async def _has_shared(self, asked: Sharing) -> bool:
+        """False if the book changed while others were asked, as when another share was filled."""
+        around, book = self._around, self._around.book
+        share = changes.drafted(book, asked, self._properties(asked), self._rng.randbytes(8))
+        changes.check_takeover(book, share, asked)
+        before = book.shares.get(share.origin)
+        is_growing = before is None or not {*share.among} <= {*before.among}
+        offered = {
+            region: await self._offered(region, share.prefix)
+            for region in book.others(share)
+            if is_growing or region in book.linked
+        }
+        theirs = {region: one for region, one in offered.items() if one is not None}
+        is_joining = theirs and before is None
+        prospects = await around.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        asked_s = around.clock_s()
+        is_undone = bool(before and is_growing and await self._is_undone(before, share, theirs))
+        if around.book.entries != book.entries:
+            return False
+        is_empty = not any(one.holds for one in prospects.values())
+        changed = changes.with_share(
+            around.book, share, theirs, is_empty=is_empty, is_undone=is_undone
+        )
+        if before and before.stage is Stage.SERVING and before.claims != share.claims == book.me:
+            await self._catch_up(share, [r for r in theirs if theirs[r].stage is Stage.SERVING])
+        if is_undone and around.clock_s() > asked_s + settle_s(around.stragglers_s_max):
+            return False  # the other region may have followed since, and a collection too
+        await around.publish_book(join_books(around.book, changed))
+        return True
+
+    async def _is_undone(
+        self, before: Share, share: Share, theirs: Mapping[RegionId, Share]
+    ) -> bool:
+        """Whether a region that has stayed in a share has the terms with all that are named now."""
+        around = self._around
+        for region, other in theirs.items():
+            if region in before.among and other.stage is not Stage.JOINING:
+                try:
+                    pong = await around.link.call(region, RegionPing())
+                except DynamoError as error:
+                    raise NotReady(f"{around.book.name_of(region)}: {error}") from error
+                terms = around.terms(replace(share, claims=other.claims))
+                if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
+                    return True
+        return False
+
+    async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
+        """Wait for the claims that these regions have decided, or they could be won again here."""
+        around, flush = self._around, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        until_s = around.clock_s() + CATCH_UP_S_MAX
+        for region in regions:
+            while not await self._has_flushed(region, flush):
+                if around.clock_s() > until_s:
+                    raise NotReady(
+                        f"{around.book.name} may lack claims that were won in"
+                        f" {around.book.name_of(region)}: run `dynamo region wait"
+                        f" {around.book.name}` there, and then this again"
+                    )
+                await asyncio.sleep(POLL_S)
+
+    async def _has_flushed(self, region: RegionId, flush: RegionFlush) -> bool:
+        try:
+            return (await self._around.link.call(region, flush)).is_done
+        except DynamoError:
+            return False
+
+    def _properties(self, asked: Sharing) -> Properties:
+        book, names = self._view.properties, asked.names
+        if (properties := book.of(names)) is None:
+            raise UnknownBucketType(names.bucket_type)
+        if names.bucket_type == REDIS_TYPE and not asked.claims:
+            raise BadRequest(
+                "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
+                " regions then refuse, or `--claims each` for one winner in each region"
+            )
+        for bucket, own in book.in_use().items():
+            is_part = changes.prefix_of(bucket).startswith(asked.prefix)
+            if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
+                name = bucket.bucket.decode(errors="replace")
+                raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
+        return properties
+
+    async def _offered(self, region: RegionId, prefix: bytes) -> Share | None:
+        """What a region shares with this one under a prefix. The prefix is not sent."""
+        link, until_s = self._around.link, self._around.clock_s() + DIAL_S_MAX
+        while not link.is_up(region) and self._around.clock_s() < until_s:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        try:
+            held = await link.call(region, RegionShares())
+        except DynamoError as error:
+            name, why = self._around.book.name_of(region), link.contact(region).problem or error
+            raise NotReady(f"the region {name} cannot be reached: {why}") from error
+        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        return next((share for share in shares if share.prefix == prefix), None)

@@ -1,0 +1,116 @@
+"""A region that was restored or is refused takes no writes that would never cross."""
+
+import asyncio
+
+import pytest
+
+from dynamo.core.datatypes.operations import SetText
+from dynamo.core.regions.changes import Naming, Sharing
+from dynamo.errors import BadRequest, NotReady
+from tests.simulation.regions.clients import RESIDENT
+from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.regions.stories import a_region_returns_on_old_disks
+from tests.simulation.support.world import until
+from tests.simulation.test_copies import detach
+
+pytestmark = pytest.mark.simulation
+
+KEY = cart("k")
+CALM = options_of(10.0)
+
+
+async def restart(globe, name, *, detached=False):
+    world = globe.worlds[name]
+    for machine in world.names:
+        await world.stop(machine)
+        if detached:
+            detach(world, machine)
+    await world.start_all()
+
+
+async def fenced(globe, name, why):
+    world = globe.worlds[name]
+    await until(lambda: all(one.view.regions.fenced for one in world.running()), within_s=10)
+    for machine in world.names:
+        with pytest.raises(NotReady, match=why):
+            await globe.put(machine, KEY, "would never cross")
+    assert why in (await globe.status(name)).fenced[0]
+    verdict = (await world.call(world.names[0], lambda node: node.reports.health())).verdict
+    assert verdict.tone == "bad"
+    await globe.put(world.names[0], RESIDENT[0], "stays here anyway")
+
+
+@pytest.mark.slow
+def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="us")
+        await globe.share("eu", "us")
+        await globe.put("us1", KEY, "before")
+        await globe.wait("us", "eu")
+        await restart(globe, "us", detached=True)
+        await restart(globe, "us")
+        await fenced(globe, "us", "backup or clone of us, which shared it with eu")
+        with pytest.raises(NotReady, match="takes no writes"):
+            await globe.update("us1", redis("lock"), SetText(b"me", only_if="missing"))
+        with pytest.raises(NotReady, match="takes no writes"):
+            await globe.delete("us2", KEY)
+        assert await globe.shown("us2", KEY) == {"before"}
+        await asyncio.sleep(3)
+        assert "a backup or clone" in (await globe.status("eu")).regions[0].problem
+
+        await globe.turn("eu", "us", "removed")
+        globe.cards["us"] = await globe.operate("us", lambda it: it.card(Naming(name="us")))
+        await globe.link("eu", "us")
+        with pytest.raises(BadRequest, match="unshare it by that name first"):
+            await globe.share("eu", "us", at=["us"])
+        await globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS)))
+        await globe.delete("us2", KEY)
+        await globe.collected(KEY, "us", within_s=120)
+        await globe.share("eu", "us")
+        assert await globe.shown("us2", KEY) == {"before"}
+        assert len((await globe.status("us")).fenced) == 1
+
+    on_globe(story, options_of(2.0))
+
+
+def test_a_removed_region_remembers_it_until_its_operator_goes_on_alone():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        await globe.turn("eu", "us", "paused")
+        await asyncio.sleep(3)
+        await globe.put("us1", KEY, "crosses after the pause")
+        await globe.turn("eu", "us", "removed")
+        await fenced(globe, "us", "eu has removed us")
+        globe.cut("eu", "us")
+        await restart(globe, "us")
+        await fenced(globe, "us", "eu has removed us")
+        await globe.put("eu1", KEY, "eu goes on")
+        await globe.turn("us", "eu", "removed")
+        await globe.put("us2", KEY, "alone")
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+def test_a_region_on_old_disks_is_fenced():
+    async def story(globe):
+        await a_region_returns_on_old_disks(globe)
+        await fenced(globe, "us", "us runs on disks from the past")
+        await globe.put("eu1", KEY, "eu goes on")
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
+    async def story(globe):
+        await globe.link("eu", "us", "asia")
+        await globe.share("eu", "us", "asia")
+        for name in ("eu", "us"):
+            await globe.turn("asia", name, "removed")
+        await asyncio.sleep(4)
+        await globe.put("eu1", KEY, "crosses to us")
+
+    on_globe(story, CALM)
