@@ -242,3 +242,18 @@ async def a_region_returns_on_old_disks(globe):
     await asyncio.sleep(15)
     assert await globe.shown("eu1", KEY) == set()
     assert "us runs on disks from the past" in (await globe.status("eu")).regions[0].problem
+
+
+async def a_large_state_crosses_until_after_the_collection(globe):
+    """A node of eu sends an old value in pieces, and others have it deleted meanwhile."""
+    await globe.link("eu", "us")
+    await globe.share("eu", "us")
+    await globe.wait("eu", "us")
+    globe.narrow("eu", "us", 200_000)
+    await globe.put("eu1", KEY, "old" * 2_000_000)
+    await asyncio.sleep(3)
+    await globe.delete("us1", KEY, (await globe.read("eu1", KEY))[1])
+    for _ in range(80):
+        await asyncio.sleep(0.5)
+        assert await globe.shown("us1", KEY) == set()
+    await stays_gone(globe, "eu", "us")

@@ -17,6 +17,7 @@ FOUND_BY = {
     bugs.no_wait: stories.a_state_arrives_in_time_but_late,
     bugs.no_age_limit: stories.a_state_arrives_after_the_collection,
     bugs.queue_of_states: stories.a_key_is_queued_until_after_the_collection,
+    bugs.pieces_of_any_age: stories.a_large_state_crosses_until_after_the_collection,
     bugs.askers_clock: stories.expired_only_by_the_clock_of_one_region,
     bugs.own_list: stories.removed_by_one_of_two_others,
     bugs.removed_returns: stories.a_removed_region_runs_on,
