@@ -22,6 +22,7 @@ from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
 from dynamo.api.views import ObjectView, view_of
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk import BYTES_MAX
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_now, values_of
@@ -296,8 +297,15 @@ class Objects:
         """Delete what `context` covers, or without it what a read finds."""
         properties = self._properties(key.bucket_type, key.bucket)
         terms = *properties.delete_quorums(asked), properties.conflicts
+        is_typed = bool(properties.datatype) or key.bucket_type == REDIS_TYPE
         return self._coordinator.delete(
-            key, context, *terms, timeout_s=timeout_s, trace=trace, session=session
+            key,
+            context,
+            *terms,
+            timeout_s=timeout_s,
+            trace=trace,
+            session=session,
+            is_typed=is_typed,
         )
 
     # -- many keys of one bucket; what is wrong for all is raised before any is touched ----------

@@ -17,6 +17,7 @@ from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
 from dynamo.core.ids import Actor, Bucket, Dot, Key
 from dynamo.core.steps import Steps
@@ -99,7 +100,7 @@ class Scripts:
         """Run a script that has no key here. Raises `Overloaded`."""
         node, own, now_ms = self._node, Steps(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
-        result = node.scripting.run(script, Draft(None, [], dot, now_ms, None, 3, now_ms), own)
+        result = node.scripting.run(script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own)
         work.steps += own.steps
         return result
 

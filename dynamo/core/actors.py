@@ -11,12 +11,25 @@ nothing to reuse, while a counter of starts on that disk would go back with it.
 
 An actor costs 20 bytes in the clock of each key that it writes, so there is a new one per loss, not
 per write.
+
+In a region, an actor ends in a checksum of its other bytes and the region's id. So a coordinator
+can tell the dots of other regions from those of its own (`node/requests/updates/updater.py`).
 """
 
 from collections.abc import Callable
+from hashlib import blake2s
+from typing import Final
 
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.siblings import Context
+
+_CHECKSUM_BYTES: Final = 2
+
+
+def of_region(drawn: bytes, region: str) -> Actor:
+    """The actor of a region that begins as these random bytes do."""
+    start = drawn[:-_CHECKSUM_BYTES]
+    return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 
 
 class Minter:
@@ -35,7 +48,14 @@ class Minter:
         self._draw = draw
         self.actor = Actor(b"")
         self._minted = 0
+        self._region = ""
         self.renew()
+
+    def enter_region(self, region: str) -> None:
+        """Use only actors of the region with this id from now on."""
+        if region != self._region:
+            self._region = region
+            self.renew()
 
     def mint(self) -> tuple[Actor, int]:
         """The actor for one write, and how many dots it minted before, as `Siblings.write` needs.
@@ -58,5 +78,5 @@ class Minter:
         """Draw a new actor. Needed when a state with dots of the current one may be lost."""
         drawn = self._draw()
         assert len(drawn) == ACTOR_BYTES, drawn
-        self.actor = Actor(drawn)
+        self.actor = of_region(drawn, self._region) if self._region else Actor(drawn)
         self._minted = 0

@@ -12,7 +12,6 @@ from dynamo.core.codec import decode_context
 from dynamo.core.datatypes.as_objects import to_json
 from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, field_kind
 from dynamo.core.datatypes.operations import (
-    DEPTH_MAX,
     Add,
     Assign,
     Increment,
@@ -24,6 +23,7 @@ from dynamo.core.datatypes.operations import (
     Update,
 )
 from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, CodecError
 

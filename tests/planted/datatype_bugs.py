@@ -5,9 +5,11 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes import join, updates
+from dynamo.core.datatypes import deletes, join, lives, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.overlay import Overlay
+from dynamo.core.datatypes.resets import Resetting
 from dynamo.core.siblings import EMPTY
 from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
@@ -70,7 +72,7 @@ def runs_move() -> Iterator[None]:
             node = draft._find(kind, path)
             *others, run = node.entries
             assert type(run) is Run
-            node.entries = (*others, replace(run, counter=draft._dot.counter))
+            node.entries = (*others, replace(run, counter=draft.dot.counter))
             return number
 
         return increment
@@ -153,6 +155,49 @@ def the_longer_life_wins() -> Iterator[None]:
 def the_latest_claim_wins() -> Iterator[None]:
     """Claims are ranked as other texts are."""
     with replaced(Draft, "_confirm", lambda _: lambda draft, won: None):
+        yield
+
+
+@contextmanager
+def overlap_is_one_life() -> Iterator[None]:
+    """Lives that overlap in time end together."""
+    with replaced(lives, "_is_copy", lambda _: lives._overlap):
+        yield
+
+
+@contextmanager
+def any_update_extends() -> Iterator[None]:
+    """An update stores all lives that it shows as one."""
+    with replaced(Overlay, "apart", lambda _: lambda _self, content, _: [content] * bool(content)):
+        yield
+
+
+@contextmanager
+def resets_are_not_recorded() -> Iterator[None]:
+    """A removal drops a run whole."""
+    with replaced(Resetting, "after", lambda _: lambda *_: ([], [])):
+        yield
+
+
+@contextmanager
+def a_save_is_a_new_session() -> Iterator[None]:
+    """Each update gets an origin of its own."""
+
+    def wrong(right):
+        def origins(versions, moment, **facts):
+            _, ended_ms = right(versions, moment, **facts)
+            return (max(moment.now_ms, ended_ms + 1),) * 2, ended_ms
+
+        return origins
+
+    with replaced(deletes, "origins_and_end_ms", wrong):
+        yield
+
+
+@contextmanager
+def a_confirmed_claim_drops_pending_ones() -> Iterator[None]:
+    """Also those of other regions, which may be about to win there."""
+    with replaced(Draft, "is_own_claim", lambda _: lambda _draft, _entry: True):
         yield
 
 

@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from dynamo.core.codec import encode_siblings, encode_value
-from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Delete, Increment, SetText, Take, Touch, Update
 from dynamo.core.figures import named
@@ -19,6 +18,7 @@ from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.job import Reason
+from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import primaries
@@ -104,7 +104,7 @@ def history(seed, *, declines):
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.
-    with replaced(updates, "Moment", lambda right: lambda now, _, *rest: right(now, now, *rest)):
+    with replaced(updater, "Moment", lambda right: lambda now, _, *rest: right(now, now, *rest)):
         in_world(seed, Options(nodes=4, settings=settings), scenario)
     return told, figures
 

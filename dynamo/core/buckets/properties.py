@@ -120,6 +120,11 @@ class Properties:
         """Which live keys may be deleted to free space."""
         return eviction_of(self.everything)
 
+    @property
+    def datatype(self) -> str:
+        """The data type of all keys; "" if the bucket has none."""
+        return str(self.everything.get("datatype") or "")
+
     def read_quorum(self, asked: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.
 

@@ -3,11 +3,13 @@
 Nothing declares what a script is for, so its promise follows from the operations that it makes.
 
 1. Its first operation depends on nothing in the key. It is what it would be as a command.
-2. Increments and expiries commute. As long as it has made no others, it is a counter's update.
+2. Increments and expiries commute. As long as it has made no others, it is a counter's update. If
+   it began with an increment, it may also read, which tells it no more than that increment did.
 3. Any other change may depend on what it has read, so the script has *decided*. That update has
    one winner, as SET NX has, and its texts are claims. So those of a loser replace no winner's.
 4. Of rival claims that are all pending, any may be about to win, whichever is shown. A script that
    replaced them would remove that winner. So it is refused until one is confirmed or all have lost.
+   Claims of other regions are no rivals.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
 because a delete spares unseen dots, and an expiry belongs to the life in which it was named.
@@ -34,7 +36,6 @@ from dynamo.core.datatypes.operations import (
     Touch,
     has_one_winner,
 )
-from dynamo.core.datatypes.trees import is_pending
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
 from dynamo.core.steps import Steps
@@ -112,6 +113,7 @@ class _Caller:
         self._script = script
         self._draft = draft
         self._only_counts = True
+        self._may_read = False
 
     def key(self, name: bytes) -> Key:
         if name not in self._script.keys[:1]:
@@ -122,7 +124,7 @@ class _Caller:
         return Key(b"", b"", name)
 
     def now_ms(self) -> int:
-        return self._draft.now_ms
+        return self._draft.moment.now_ms
 
     def call(self, words: Words) -> Reply:
         if (row := _ROWS.get(words[0].lower())) is None:
@@ -156,9 +158,11 @@ class _Caller:
 
     def _apply(self, operation: Operation) -> Outcome:
         draft = self._draft
-        self._only_counts &= _commutes(operation)
+        if not draft.claims_texts:  # its first operation
+            self._may_read = _commutes(operation) and type(operation) is not Touch
+        self._only_counts &= _commutes(operation) or (self._may_read and type(operation) is Look)
         may_decide = draft.claims_texts and not self._only_counts
-        outcome: Outcome = Seen(draft.content, draft.now_ms)
+        outcome: Outcome = Seen(draft.content, draft.moment.now_ms)
         if type(operation) is not Look:
             if may_decide and not self.has_decided:
                 self._require_no_rivals()
@@ -172,12 +176,13 @@ class _Caller:
 
     def _require_no_rivals(self) -> None:
         draft = self._draft
-        lost_ms = draft.read_at_ms - CLAIMED_MS - SETTLED_MS
+        lost_ms = draft.moment.read_at_ms - CLAIMED_MS - SETTLED_MS
         for life in filter(None, (draft.content, *draft.expired)):
             for node in (life.root, *life.root.children.values()):
                 if len(node.entries) > 1:
-                    times_ms = [entry.time_ms for entry in node.entries if is_pending(entry)]
-                    if len(times_ms) > 1 and max(times_ms) > lost_ms:
+                    own = [one for one in node.entries if draft.is_own_claim(one)]
+                    is_open = len(own) > 1 and not any(one.is_confirmed for one in own)
+                    if is_open and max(one.time_ms for one in own) > lost_ms:
                         raise Failure(_CONTESTED)
 
 

@@ -17,7 +17,7 @@ import enum
 import math
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
@@ -89,7 +89,7 @@ class Run(_Entry, frozen=True, tag=2):
     """The increments of one actor, which alone changes it.
 
     It keeps the dot of its first increment. With a new dot for each, an increment would bring back
-    the earlier ones that a concurrent delete had removed.
+    the earlier ones that a concurrent delete had removed. `resets.py` subtracts only those.
     """
 
     changes: int
@@ -121,6 +121,8 @@ class FloatRun(_Entry, frozen=True, tag=6):
 
 
 Entry: TypeAlias = Mark | Text | Claim | Run | Sketch | Score | FloatRun
+
+Dots: TypeAlias = Container[tuple[Actor, int]]
 
 Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
 
@@ -238,6 +240,11 @@ class Content(Struct, array_like=True, gc=False):
         return math.inf if self.expires_at_ms is None else self.expires_at_ms
 
     @property
+    def began_ms(self) -> float:
+        """A life begins before it ends, whatever the clock of its creator said."""
+        return min(self.created_at_ms, self.end_ms - 1)
+
+    @property
     def value(self) -> Shown:
         """The value that clients see."""
         return self.root.shown(self.kind)
@@ -247,6 +254,22 @@ def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
     """The kind in which the name of a map's field ends; None if it has none."""
     stem, _, suffix = name.rpartition(b"_")
     return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None
+
+
+def exact_parts(terms: list[float]) -> tuple[float, ...] | None:
+    """Floats with exactly the same sum: its rounded value, that of the remainder, and so on.
+
+    None if a term or the sum is not finite.
+    """
+    parts: list[float] = []
+    if not all(map(math.isfinite, terms)):
+        return None
+    try:
+        while rest := math.fsum([*terms, *(-part for part in parts)]):
+            parts.append(rest)
+    except OverflowError:
+        return None
+    return tuple(parts)
 
 
 def parse_number(text: bytes) -> int | None:

@@ -2,11 +2,13 @@
 
 import math
 from collections.abc import Callable
+from typing import TypeGuard
 
 from msgspec.structs import asdict, replace
 
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
+    Claim,
     Content,
     Entry,
     FloatRun,
@@ -50,11 +52,13 @@ class Draft(Editor):
 
     def saved(self) -> Callable[[], None]:
         """A function that undoes all later operations."""
-        before = self.content, list(self.expired), self.is_changed, self.has_claims
+        before = self.content, list(self.expired)
+        flags = self.is_changed, self.has_deleted, self.has_claims
         lives = [(life, pack(life)) for life in (self.content, *self.expired) if life]
 
         def undo() -> None:
-            self.content, self.expired, self.is_changed, self.has_claims = before
+            self.content, self.expired = before
+            self.is_changed, self.has_deleted, self.has_claims = flags
             for life, packed in lives:  # in place, since a life is told by its identity
                 for name, value in asdict(unpack_content(packed)).items():
                     setattr(life, name, value)
@@ -73,7 +77,7 @@ class Draft(Editor):
             case Increment(kind, by, path):
                 return Result(self._increment(kind, by, path))
             case Look():
-                return Result(self._now_ms, self._packed())
+                return Result(self.moment.now_ms, self._packed())
             case SetText():
                 return self._set_text(operation)
             case Touch():
@@ -84,7 +88,7 @@ class Draft(Editor):
                 old = self._packed_string()
                 return Result(self._delete(), old) if old else Result()
             case Add(kind, members, path):
-                added = Mark(*self._dot)
+                added = Mark(*self.dot)
                 return Result(self._put(kind, path, {name: Node((added,)) for name in members}))
             case Assign():
                 return Result(self._assign(operation))
@@ -101,7 +105,7 @@ class Draft(Editor):
                 self._make(Kind.STRING).entries = (self._text(whole, self._find(Kind.STRING)),)
                 return Result(len(whole))
             case Keep(kind, path):
-                self._make(kind, path).entries = (Mark(*self._dot),)
+                self._make(kind, path).entries = (Mark(*self.dot),)
             case Observe(members, precision):
                 self._observe(members, precision)
             case Restore(content):
@@ -121,8 +125,12 @@ class Draft(Editor):
 
     def _delete(self) -> int:
         existed = self.content is not None
-        self.is_changed |= existed or bool(self.expired)
-        self.content, self.expired = None, []
+        if self._context is not None and self.content and self.content.kind is Kind.OBJECT:
+            raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)  # it has no entries to spare
+        self.is_changed |= existed or bool(self.expired) or self.moment.deletes_win
+        self.expired = [life for life in self.expired if self._spares(life.root)]
+        if self.content is None or not self._spares(self.content.root):
+            self.content, self.has_deleted = None, True
         return int(existed)
 
     def _set_text(self, setting: SetText) -> Result:
@@ -131,7 +139,7 @@ class Draft(Editor):
         if setting.only_if == ("present" if old is None else "missing"):
             return Result(0, packed)
         is_claim = setting.only_if == "missing"
-        if is_claim and at_ms is not None and at_ms <= self._now_ms:
+        if is_claim and at_ms is not None and at_ms <= self.moment.now_ms:
             return Result(0, packed)  # it would store nothing, so any number of clients would win
         root = Node((self._text(setting.text, old.root if old else Node(), is_claim=is_claim),))
         if not (is_claim or self.claims_texts):
@@ -154,13 +162,13 @@ class Draft(Editor):
         """A node of another key, whose dots mean nothing here, under the dot of this update."""
         entries: tuple[Entry, ...] = ()
         if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
-            entries = (Sketch(*self._dot, hyperloglog.union(sketches)),)
+            entries = (Sketch(*self.dot, hyperloglog.union(sketches)),)
         elif any(isinstance(entry, Score | FloatRun) for entry in node.entries):
-            entries = (Score(*self._dot, node.score),)
+            entries = (Score(*self.dot, node.score),)
         elif any(type(entry) is not Mark for entry in node.entries):
             entries = (self._text(node.text, Node()),)
         elif node.entries:
-            entries = (Mark(*self._dot),)
+            entries = (Mark(*self.dot),)
         return Node(entries, {name: self._copy(child) for name, child in node.children.items()})
 
     def _replace(self, kind: Kind, root: Node, expires_at_ms: int | None) -> None:
@@ -187,32 +195,48 @@ class Draft(Editor):
         return Result(1, packed)
 
     def _instant_ms(self, naming: SetText | Touch) -> int | None:
-        return naming.expires_at_ms if naming.ttl_ms is None else self._now_ms + naming.ttl_ms
+        return naming.expires_at_ms if naming.ttl_ms is None else self.moment.now_ms + naming.ttl_ms
 
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
-        content.named_by = Naming(*self._dot, self._now_ms) if self._level >= 3 else None
-        if at_ms is not None and at_ms <= self._now_ms:
+        content.named_by = Naming(*self.dot, self.moment.now_ms) if self.moment.level >= 3 else None
+        if at_ms is not None and at_ms <= self.moment.now_ms:
             self._delete()
 
     def _confirm(self, won: Confirm) -> None:
         """Only now does a claim replace what has expired, which a late extension could revive."""
-        lives = [*filter(None, (*self.expired, self.content))]
-        for at, life in enumerate(lives):
-            for name, node in (None, life.root), *life.root.children.items():
+        lives, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
+        for life in lives:
+            for name, node in [(None, life.root), *life.root.children.items()]:
                 claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
-                if (claim := claims.pop((won.actor, won.counter), None)) is None:
+                if (claim := claims.get(dot)) is None:
                     continue
-                others = (entry for entry in node.entries if not is_pending(entry))
+                others = (entry for entry in node.entries if entry is not claim)
                 node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
-                for earlier in lives[:at]:
-                    if name is None:
-                        earlier.root = Node()
-                    else:
-                        earlier.root.children.pop(name, None)
                 naming = life.named_by
                 if name is None and naming and (naming.actor, naming.counter) in claims:
-                    life.expires_at_ms = won.expires_at_ms
-                    life.named_by = Naming(*self._dot, life.created_at_ms)
+                    life.expires_at_ms = won.expires_at_ms  # a rival's may have taken its place
+                    if (naming.actor, naming.counter) != dot:
+                        life.named_by = Naming(*self.dot, life.created_at_ms)
+                for other in (other for other in lives if other.began_ms < life.end_ms):
+                    self._drop_rivals(other, name, life)
         self.expired = [life for life in self.expired if life.root.exists]
+        if self.content is not None and not self.content.root.exists:
+            self.content = None
+
+    def _drop_rivals(self, life: Content, name: bytes | None, winner: Content) -> None:
+        """Remove from a key or field this region's pending claims; all, if it ended before."""
+        node = life.root if name is None else life.root.children.get(name, Node())
+        rivals = [one for one in node.entries if is_pending(one) and self.is_own_claim(one)]
+        node.entries = tuple(one for one in node.entries if one not in rivals)
+        if life.end_ms <= winner.began_ms:
+            node.entries, node.children = (), {}
+        elif rivals and name is None and winner.end_ms < life.end_ms:
+            life.expires_at_ms = winner.expires_at_ms  # for the increments on top of them
+        if name is not None and not node.exists:
+            life.root.children.pop(name, None)
+
+    def is_own_claim(self, entry: Entry) -> TypeGuard[Claim]:
+        """Whether an entry is a claim that was made in this region."""
+        return type(entry) is Claim and not self.moment.is_remote(entry.actor)

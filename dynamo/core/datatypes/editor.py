@@ -9,12 +9,15 @@ from dynamo.core.datatypes.content import (
     NUMBERS,
     Claim,
     Content,
+    Dots,
+    Entry,
     Kind,
     Node,
     Run,
     Sketch,
     Text,
 )
+from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
@@ -42,9 +45,11 @@ class Editor:
 
     Attributes:
         content: None while the key is missing.
-        expired: the earlier lives of the key. Only what a client removes is removed from them.
+        expired: the other lives of the key. Only what a client removes is removed from them.
+        dot: of the update, for all entries that it makes.
+        moment: of the update.
         is_changed: whether there is anything to store.
-        read_at_ms: when the read before the update began.
+        has_deleted: whether it has deleted the key.
         has_claims: whether it has made a `Claim`.
         claims_texts: each text is a claim, because it depends on what a script has read.
         ranked: how many members its operations have compared by their scores, or drawn from.
@@ -55,41 +60,22 @@ class Editor:
         content: Content | None,
         expired: list[Content],
         dot: Dot,
-        now_ms: int,
-        context: Context | None,
-        level: int,
-        read_at_ms: int,
+        moment: Moment,
+        context: Context | None = None,
+        ending: Dots = (),
     ) -> None:
         """Begin with `content` and `expired`, which are changed in place.
 
-        Args:
-            content: the join of the key's siblings.
-            expired: oldest first.
-            dot: of the update, for all entries that it makes.
-            now_ms: the cluster's time. It stands still during the update.
-            context: see `Update`.
-            level: of the cluster.
-            read_at_ms: by the cluster's time.
+        `context` is that of the `Update`, and `ending` that of the `Overlay`.
         """
         self.content = content
         self.expired = expired
-        self.is_changed = self.has_claims = self.claims_texts = False
+        self.dot = dot
+        self.moment = moment
+        self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
         self.ranked = 0
-        self._level = level
-        self._dot = dot
-        self._now_ms = now_ms
-        self.read_at_ms = read_at_ms
         self._context = context
-
-    @property
-    def dot(self) -> Dot:
-        """Of the update."""
-        return self._dot
-
-    @property
-    def now_ms(self) -> int:
-        """The time of the update."""
-        return self._now_ms
+        self._ending = ending
 
     # -- entries ---------------------------------------------------------------------------------
 
@@ -99,9 +85,10 @@ class Editor:
         if number is None:
             raise Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
         # A run can span twice the range of a value, so a full one is followed by a new one.
-        runs = [one for one in node.entries if type(one) is Run and one.actor == self._dot.actor]
-        if all(one.counter != self._dot.counter for one in runs):
-            runs.append(Run(*self._dot, 0, 0))
+        lasting = self._lasting(node)
+        runs = [one for one in lasting if type(one) is Run and one.actor == self.dot.actor]
+        if all(one.counter != self.dot.counter for one in runs):
+            runs.append(Run(*self.dot, 0, 0))
         run = next((one for one in runs if one.total + by in NUMBERS), None)
         if number + by not in NUMBERS or run is None:
             raise Refused(Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits")
@@ -117,16 +104,18 @@ class Editor:
             for name, text in assign.texts.items()
             if not (is_claim and name in old)
         }
+        if not (is_claim or self.claims_texts):  # a claim replaces them when it is confirmed
+            self._remove_expired(assign.kind, assign.path, lambda _: fields)
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
         """A text that is later than the one it replaces, and so than those which that one hid."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
-        made = Claim if (is_claim or self.claims_texts) and self._level >= 3 else Text
+        made = Claim if (is_claim or self.claims_texts) and self.moment.level >= 3 else Text
         self.has_claims |= made is Claim
         # A claim dates from its read. A loser that was delayed then outranks no later claim.
-        at_ms = self.read_at_ms if made is Claim else self._now_ms
-        return made(*self._dot, max([at_ms, *times_ms]), text)
+        at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms
+        return made(*self.dot, max([at_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, Node]) -> int:
         """Replace children. Returns how many did not exist."""
@@ -138,10 +127,15 @@ class Editor:
 
     def _observe(self, members: Iterable[bytes], precision: int) -> None:
         node = self._make(Kind.HLL)
-        sketches = [entry for entry in node.entries if type(entry) is Sketch]
-        first, *others = sketches or [Sketch(*self._dot, b"")]
+        sketches = (entry for entry in self._lasting(node) if type(entry) is Sketch)
+        first = next(sketches, None) or Sketch(*self.dot, b"")
         registers = hyperloglog.added(first.registers, members, precision)
+        others = (entry for entry in node.entries if entry is not first)
         node.entries = (replace(first, registers=registers), *others)
+
+    def _lasting(self, node: Node) -> list[Entry]:
+        """The entries that an update may continue, since they last as long as the key does."""
+        return [one for one in node.entries if (one.actor, one.counter) not in self._ending]
 
     def _remove(self, remove: Remove) -> int:
         children = self._find(remove.kind, remove.path).children
@@ -150,13 +144,21 @@ class Editor:
                 shown = name.decode(errors="replace")
                 raise Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
         present = [name for name in dict.fromkeys(remove.names) if name in children]
-        for life in (*self.expired, self.content):
-            if life is not None and life.kind is remove.kind:
-                self._remove_from(life.root, remove.path, remove.names)
-        self.expired = [life for life in self.expired if life.root.exists]
-        if self.content is not None and not self.content.root.exists:
-            self.content = None
+        self._remove_expired(remove.kind, remove.path, lambda _: remove.names)
+        if self.content is not None:
+            self._remove_from(self.content.root, remove.path, remove.names)
+            if not self.content.root.exists:
+                self.content = None
         return sum(name not in children for name in present)
+
+    def _remove_expired(
+        self, kind: Kind, path: Path, names_in: Callable[[Node], Iterable[bytes]]
+    ) -> None:
+        """Remove children from the expired lives, so that no late extension brings them back."""
+        for life in self.expired:
+            if life.kind is kind:
+                self._remove_from(life.root, path, names_in(life.root))
+        self.expired = [life for life in self.expired if life.root.exists]
 
     def _remove_from(self, node: Node, path: Path, names: Iterable[bytes]) -> None:
         """Remove children of the node at a path, and the nodes on it of which nothing is left."""
@@ -169,35 +171,36 @@ class Editor:
         for name in names:
             if name in node.children:
                 self.is_changed = True
-                if self._context is None or not _spare(node.children[name], self._context):
+                if not self._spares(node.children[name]):
                     del node.children[name]
+
+    def _spares(self, node: Node) -> bool:
+        """Remove from a node what the context covers. Returns whether anything must be left."""
+        return self._context is not None and _spare(node, self._context)
 
     # -- sorted sets, and pops -------------------------------------------------------------------
 
     def _add_scores(self, adding: AddScores) -> Result:
-        new, result = sorted_sets.with_scores(self._find(Kind.ZSET).children, adding, self._dot)
+        members = self._find(Kind.ZSET).children
+        new, result = sorted_sets.with_scores(members, adding, self.dot, self._ending)
         if not adding.increments:  # an old score would be concurrent if its life is extended
-            self._remove_expired(lambda _: new)
+            self._remove_expired(Kind.ZSET, (), lambda _: new)
         self._put(Kind.ZSET, (), new)
         return result
 
     def _trim(self, trim: Trim) -> int:
         names = sorted_sets.within(self._ranked(self._find(Kind.ZSET)), trim.span)
         if isinstance(span := trim.span, Scores):
-            self._remove_expired(lambda root: sorted_sets.within(self._ranked(root), span))
+            self._remove_expired(
+                Kind.ZSET, (), lambda root: sorted_sets.within(self._ranked(root), span)
+            )
         return self._remove(Remove(Kind.ZSET, tuple(names)))
 
     def _pop(self, pop: Pop) -> Result:
         root = self._ranked(self._find(pop.kind))
-        names = sorted_sets.to_pop(root, pop, self._dot)
+        names = sorted_sets.to_pop(root, pop, self.dot)
         packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
         return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
-
-    def _remove_expired(self, names_in: Callable[[Node], Iterable[bytes]]) -> None:
-        for life in self.expired:
-            if life.kind is Kind.ZSET:
-                self._remove_from(life.root, (), names_in(life.root))
-        self.expired = [life for life in self.expired if life.root.exists]
 
     def _ranked(self, root: Node) -> Node:
         self.ranked += len(root.children)
@@ -223,7 +226,7 @@ class Editor:
         after_ms = [life.expires_at_ms or 0 for life in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)
-        self.content = Content(kind, root, max([self._now_ms, *after_ms]))
+        self.content = Content(kind, root, max([self.moment.now_ms, *after_ms]))
         return self.content
 
     def _make(self, kind: Kind, path: Path = ()) -> Node:

@@ -12,11 +12,8 @@ from msgspec import Meta, Struct
 
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
-from dynamo.core.datatypes.versions import unpack_content
+from dynamo.core.datatypes.versions import DEPTH_MAX, unpack_content
 from dynamo.core.ids import Actor
-
-DEPTH_MAX = 32
-"""The deepest nesting of maps."""
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
@@ -64,7 +61,7 @@ class Take(_Operation, frozen=True):
 
 
 class Delete(_Operation, frozen=True):
-    """Deletes the key, of any kind. Result: 1 if it existed."""
+    """Deletes the key, of any kind, as far as the context covers it. Result: 1 if it existed."""
 
 
 class Touch(_Operation, frozen=True):
@@ -262,8 +259,8 @@ class Update(Struct, frozen=True, array_like=True):
     """Operations on one key, which are applied in their order and stored as one write.
 
     Attributes:
-        context: the dots that the client has seen; `Remove` spares all others. None: it spares
-            nothing.
+        context: the dots that the client has seen; `Remove` and `Delete` spare all others.
+            None: they spare nothing.
         is_atomic: if one operation is refused, none has an effect.
         confirms: a winner makes sure that it is the only one. Otherwise several may be told that
             they have won, and their claims stay pending, so any concurrent assignment prevails.
@@ -340,9 +337,14 @@ def has_one_winner(operation: Operation) -> bool:
     return False
 
 
-def may_claim(operation: Operation) -> bool:
-    """Whether this has one winner, and can change the key."""
-    return has_one_winner(operation) and not (type(operation) is Script and operation.is_read_only)
+def is_claim(operation: Operation, level: int) -> bool:
+    """Whether only the region that decides claims may try this.
+
+    From level 4, a script's coordinator judges it by what it has done.
+    """
+    if type(operation) is Script:
+        return level < 4 and not operation.is_read_only
+    return has_one_winner(operation)
 
 
 def feature_of_level_3(operation: Operation) -> str | None:

@@ -7,11 +7,10 @@ holds the exact distance to that rounded score, and one actor's increments give 
 
 import math
 from collections.abc import Mapping
-from contextlib import suppress
 
 import mmh3
 
-from dynamo.core.datatypes.content import Content, FloatRun, Kind, Node, Score
+from dynamo.core.datatypes.content import Content, Dots, FloatRun, Kind, Node, Score, exact_parts
 from dynamo.core.datatypes.operations import (
     AddScores,
     Pop,
@@ -25,9 +24,9 @@ from dynamo.core.ids import Dot
 
 
 def with_scores(
-    members: Mapping[bytes, Node], adding: AddScores, dot: Dot
+    members: Mapping[bytes, Node], adding: AddScores, dot: Dot, ending: Dots
 ) -> tuple[dict[bytes, Node], Result]:
-    """The members that an operation adds or changes, and its result."""
+    """The members that an operation adds or changes, and its result. No `ending` run goes on."""
     new: dict[bytes, Node] = {}
     count = 0
     for name, given in adding.scores:
@@ -41,7 +40,7 @@ def with_scores(
         if before is not None and not _may_move(before, score, adding):
             continue
         count += before is None or (adding.counts_changed and score != before)
-        moved = _incremented(old or Node(), score, dot) if adding.increments else None
+        moved = _incremented(old or Node(), score, dot, ending) if adding.increments else None
         new[name] = moved or Node((Score(*dot, score, adding.only_to == "lower"),))
     return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
 
@@ -73,22 +72,12 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
     return score > before if adding.only_to == "higher" else score < before
 
 
-def _incremented(member: Node, score: float, dot: Dot) -> Node | None:
+def _incremented(member: Node, score: float, dot: Dot, ending: Dots) -> Node | None:
     """The member with this score by the actor's run; None if the distance is not finite."""
     runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
-    run = next(runs, None) or FloatRun(*dot, 0, ())
+    run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
+    run = run or FloatRun(*dot, 0, ())
     others = Node(tuple(entry for entry in member.entries if entry is not run))
-    distance = [score, *(-term for term in others.score_terms)]
-    if all(map(math.isfinite, distance)):
-        with suppress(OverflowError):
-            longer = FloatRun(run.actor, run.counter, run.changes + 1, _shortest(distance))
-            return Node((*others.entries, longer))
-    return None
-
-
-def _shortest(terms: list[float]) -> tuple[float, ...]:
-    """Floats with exactly the same sum: its rounded value, that of the remainder, and so on."""
-    parts: list[float] = []
-    while rest := math.fsum([*terms, *(-part for part in parts)]):
-        parts.append(rest)
-    return tuple(parts)
+    if (parts := exact_parts([score, *(-term for term in others.score_terms)])) is None:
+        return None
+    return Node((*others.entries, FloatRun(run.actor, run.counter, run.changes + 1, parts)))

@@ -2,10 +2,10 @@
 
 This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free replicated set",
 2012). A removal needs no record of its own, and an add that it has not seen survives it. The rule
-knows nothing of time; `join.py` says which trees are joined.
+knows nothing of time; `lives.py` says which trees are joined.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, TypeGuard
 
 from dynamo.core.datatypes import hyperloglog
@@ -64,7 +64,8 @@ class Trees:
 
         def joined(nodes: list[Node]) -> Node:
             own = [nodes[tree] for tree in chosen]
-            if is_of_all and own.count(own[0]) == len(own):  # most members of a large set
+            is_same = is_of_all and own.count(own[0]) == len(own)  # most members of a large set
+            if is_same and nodes.count(own[0]) + nodes.count(_NOTHING) >= len(nodes):
                 return own[0] if is_shown(chosen) else _NOTHING
             children = {}
             for name in dict.fromkeys(name for node in own for name in node.children):
@@ -77,45 +78,75 @@ class Trees:
         return Joined(joined(self._roots), holders)
 
     def _survivors(self, nodes: list[Node], chosen: Sequence[int]) -> list[tuple[Entry, list[int]]]:
-        """The entries that no sibling has removed, each with the chosen trees that have it."""
+        """The entries that no sibling has removed, each with the chosen trees that have it.
+
+        An entry is the same in all lives, so that no actor continues an older copy of its run.
+        """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
         for tree, node in enumerate(nodes):
             for entry in node.entries:
-                name = entry.actor, entry.counter, type(entry).__name__
-                copies.setdefault(name, {})[tree] = entry
+                copies.setdefault(_name(entry), {})[tree] = entry
         survivors = []
         for _, held in sorted(copies.items()):
             if trees := [tree for tree in chosen if tree in held]:
-                entry = _latest([held[tree] for tree in trees])
+                entry = _latest([*held.values()])
                 if self.survives(entry, held):
                     survivors.append((entry, trees))
         return survivors
 
 
-def overlaid(lower: Node, upper: Node) -> Node:
-    """Both trees in one. Where both have a text, that of the upper one is left."""
-    dots = {(entry.actor, entry.counter) for entry in upper.entries}
-    has_text = any(isinstance(entry, Text) for entry in upper.entries)
-    further = (
-        entry
-        for entry in lower.entries
-        if (entry.actor, entry.counter) not in dots and not (has_text and isinstance(entry, Text))
-    )
+def overlaid(one: Node, other: Node) -> Node:
+    """Two joined trees in one. Of several texts, the one that is shown comes first."""
+    entries = dict.fromkeys((*one.entries, *other.entries))
+    texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
     children = {
-        name: overlaid(lower.children[name], child) if name in lower.children else child
-        for name, child in upper.children.items()
+        name: overlaid(one.children[name], child) if name in one.children else child
+        for name, child in other.children.items()
     }
-    return Node((*upper.entries, *further), lower.children | children)
+    others = (entry for entry in entries if not isinstance(entry, Text))
+    return Node((*texts, *others), one.children | children)
 
 
 def without(node: Node, other: Node) -> Node:
     """A tree without the entries that another one has, unless they have changed since."""
+    theirs = {_name(entry): entry for entry in other.entries}
+    entries = (
+        entry
+        for entry in node.entries
+        if (copy := theirs.get(_name(entry))) is None or _latest([copy, entry]) != copy
+    )
+    return Node(tuple(entries), _beside(node, other, without))
+
+
+def share_an_entry(one: Node, other: Node) -> bool:
+    """Whether two trees have copies of the same entry."""
+    return not {*map(_name, one.entries)}.isdisjoint(map(_name, other.entries)) or any(
+        share_an_entry(child, other.children[name])
+        for name, child in one.children.items()
+        if name in other.children
+    )
+
+
+def hides(node: Node, other: Node) -> bool:
+    """Whether a node has a text that is no pending claim, and outranks the texts of another."""
+    ours, theirs = _shown_text(node), _shown_text(other)
+    return bool(ours and theirs and not is_pending(ours) and _rank(ours) > _rank(theirs))
+
+
+def without_hidden(node: Node, other: Node) -> Node:
+    """A tree without the texts that those of another one outrank for good."""
+    shown = _shown_text(other)
+    entries = tuple(entry for entry in node.entries if not (shown and _is_beaten(entry, shown)))
+    return Node(entries, _beside(node, other, without_hidden))
+
+
+def _beside(node: Node, other: Node, rest: Callable[[Node, Node], Node]) -> dict[bytes, Node]:
+    """The children of a node, less what `rest` takes from those that another one has too."""
     children = {
-        name: without(child, other.children[name]) if name in other.children else child
+        name: rest(child, other.children[name]) if name in other.children else child
         for name, child in node.children.items()
     }
-    entries = tuple(entry for entry in node.entries if entry not in other.entries)
-    return Node(entries, {name: child for name, child in children.items() if child.exists})
+    return {name: child for name, child in children.items() if child.exists}
 
 
 def has_removed(seen: Context, entry: Entry | Naming) -> bool:
@@ -126,6 +157,11 @@ def has_removed(seen: Context, entry: Entry | Naming) -> bool:
 def is_pending(entry: Entry) -> TypeGuard[Claim]:
     """Whether an entry is a claim that may still win or lose."""
     return type(entry) is Claim and not entry.is_confirmed
+
+
+def _name(entry: Entry) -> tuple[bytes, int, str]:
+    """What the copies of an entry have in common."""
+    return entry.actor, entry.counter, type(entry).__name__
 
 
 def _latest(copies: list[Entry]) -> Entry:
@@ -144,13 +180,27 @@ def _progress(copy: Entry) -> int:
 def _without_outranked_texts(
     survivors: list[tuple[Entry, list[int]]],
 ) -> list[tuple[Entry, list[int]]]:
-    """One text is left. While all are pending claims, all are, because any may be confirmed."""
+    """The text that is shown comes first."""
     texts = [(entry, trees) for entry, trees in survivors if isinstance(entry, Text)]
     if len(texts) < 2:
         return survivors
     texts.sort(key=lambda one: _rank(one[0]), reverse=True)
     others = [one for one in survivors if not isinstance(one[0], Text)]
-    return [*(texts if is_pending(texts[0][0]) else texts[:1]), *others]
+    return [*(one for one in texts if not _is_beaten(one[0], texts[0][0])), *others]
+
+
+def _is_beaten(entry: Entry, shown: Text) -> bool:
+    """Whether an entry is a text that can never be shown instead of this one.
+
+    A pending claim may still be confirmed, also beside one that another region has confirmed.
+    """
+    if not isinstance(entry, Text) or (is_pending(entry) and type(shown) is Claim):
+        return False
+    return _rank(entry) < _rank(shown)
+
+
+def _shown_text(node: Node) -> Text | None:
+    return next((entry for entry in node.entries if isinstance(entry, Text)), None)
 
 
 def _rank(text: Text) -> tuple[bool, bool, int, bytes, int]:

@@ -12,12 +12,15 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
 """
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
+from dynamo.core.datatypes import deletes, resets
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
+from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Append,
     Confirm,
@@ -28,10 +31,18 @@ from dynamo.core.datatypes.operations import (
     feature_of_level_3,
     has_one_winner,
 )
-from dynamo.core.datatypes.versions import LIVES_MAX, Version, first_expiry_ms, to_value
+from dynamo.core.datatypes.overlay import Overlay, shown_of
+from dynamo.core.datatypes.versions import (
+    LIVES_MAX,
+    Version,
+    first_expiry_ms,
+    pack,
+    resets_of,
+    to_value,
+)
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.siblings import Siblings
+from dynamo.core.siblings import Context, Siblings
 from dynamo.core.steps import Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -57,23 +68,6 @@ _MEMBER_BYTES_MIN = 4  # encoded
 
 
 RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
-
-
-class Moment(NamedTuple):
-    """When an update is applied, as its coordinator knows it. Instants are of the cluster's time.
-
-    Attributes:
-        now_ms: TTLs count from here.
-        read_at_ms: when the read before the update began. A key that has expired since then counts
-            as alive, because that read may have missed an extension.
-        settled_ms: lives that expired by then are settled.
-        level: of the cluster.
-    """
-
-    now_ms: int
-    read_at_ms: int
-    settled_ms: int
-    level: int
 
 
 class Updated(NamedTuple):
@@ -118,29 +112,101 @@ def state_after_update(
         BadRequest: the key would grow beyond a limit, or the results would be too large.
         CodecError: a stored value is malformed.
     """
-    values, replaced, now_ms = values_of(state), state.seen(), moment.now_ms
+    values, replaced = values_of(state), state.seen()
     dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
-    versions = versions_of(values)
-    level = max([moment.level, *(one.level for one in versions)])  # others may know it first
-    if level < 3 and any(map(feature_of_level_3, update.operations)):
-        level = 3  # the node that was asked knows it
-    expired = lives_of(versions, now_ms)
-    old = expired.pop() if expired and moment.read_at_ms < expired[-1].end_ms else None
-    # No operation has joined a plain object, so only those that replace any kind may drop it.
-    old = object_in(values, now_ms) or old
+    found = _Found(values, update, moment)
+    old, moment = found.content, found.moment
     old_at_ms = old.expires_at_ms if old else None
-    draft = Draft(old, expired, dot, now_ms, update.context, level, moment.read_at_ms)
-    results, told_bytes, copied_bytes, has_won = [], 0, 0, False
-    work = Steps()
+    draft = Draft(old, found.expired, dot, moment, update.context, found.overlay.ending)
+    results = _results(draft, update, bytes_max, run_script)
+    if update.is_atomic and results and results[-1].refusal is not None:
+        return Updated(state, results[-1:] * len(update.operations))
+    # A delete always leaves a tombstone, also of values of which nothing is shown.
+    if not draft.is_changed and (
+        Delete() not in update.operations or all(before.deleted for before in values)
+    ):
+        return Updated(state, results)
+    seen, new = {**replaced, actor: dot.counter}, draft.content
+    value = found.replacement(draft, seen, bytes_max)
+    _check_size(value, new, values, moment.now_ms, bytes_max)
+    due_ms = None
+    if new is old and new is not None and old_at_ms is not None and old_at_ms < new.end_ms:
+        due_ms = old_at_ms + LATE_MS
+    confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
+    if confirm is not None:
+        due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
+    after = state.write(actor, encode_value(value), replaced, floor)
+    has_won = False
+    for operation, result in zip(update.operations, results, strict=True):
+        has_won = has_won or (result.number > 0 and has_one_winner(operation))
+    return Updated(after, results, has_won and update.confirms, confirm, due_ms)
+
+
+class _Found:
+    """What an update finds in its key.
+
+    Attributes:
+        moment: with the level whose rules the key follows.
+        content: what is shown; the update changes it in place.
+        overlay: the lives that it consists of.
+        expired: all other lives.
+    """
+
+    def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
+        self._versions = versions = versions_of(values)
+        level = max([moment.level, *(one.level for one in versions)])  # others may know it first
+        if level < 3 and any(map(feature_of_level_3, update.operations)):
+            level = 3  # the node that was asked knows it
+        self.moment = moment if level == moment.level else moment._replace(level=level)
+        lives = lives_of(versions, moment.now_ms)
+        shown = shown_of(lives, moment.read_at_ms, moment.now_ms)
+        if len(shown) > 1 and Confirm in map(type, update.operations):
+            del shown[:-1]  # it changes each life by itself
+        # No operation has joined a plain object, so only those that replace any kind may drop it.
+        plain = object_in(values, moment.now_ms)
+        self._resetting = resets.Resetting(versions, lives) if level >= 4 else None
+        self.expired = [life for life in lives if not any(life is one for one in shown)]
+        self.overlay = Overlay([plain] if plain else shown)
+        self.content = self.overlay.content
+
+    def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:
+        """The value that replaces all siblings. If it is too large, it has only what is shown."""
+        moment, level = self.moment, self.moment.level
+        shown = self.overlay.apart(draft.content, LIVES_MAX - 1)
+        kept = _unsettled(draft.expired, moment.settled_ms) if level >= 3 else []
+        if len(kept) > (room := LIVES_MAX - len(shown)):
+            del kept[1 : 1 + len(kept) - room]  # the other side of a split has the oldest too
+        whole = least = Version(seen, shown, level)
+        if kept:
+            whole = Version(seen, sorted(kept + shown, key=attrgetter("end_ms")), level)
+        if self._resetting is not None:
+            origins_ms, ended_ms = deletes.origins_and_end_ms(
+                self._versions, moment, existed=bool(self.content), has_deleted=draft.has_deleted
+            )
+            left = [*draft.expired, *shown]
+            needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)
+            whole = whole._replace(origins_ms=origins_ms, ended_ms=ended_ms, resets=needed + spent)
+            least = whole._replace(lives=shown, resets=needed)
+        value = to_value(whole, moment.now_ms)
+        is_too_large = whole is not least and _size_bytes(value) > bytes_max
+        return to_value(least, moment.now_ms) if is_too_large else value
+
+
+def _results(
+    draft: Draft, update: Update, bytes_max: int, run_script: RunScript | None
+) -> list[Result]:
+    """Apply the operations; those of an atomic update only until one is refused."""
+    results, told_bytes, copied_bytes, work = [], 0, 0, Steps()
     for operation in update.operations:
         if type(operation) is not Script:
             result = draft.apply(operation)
-        elif run_script is not None and level >= 3:
+        elif run_script is not None and draft.moment.level >= 3:
             result = run_script(operation, draft, work)
         else:
             raise NotReady("this node does not know yet that the cluster runs scripts")
+        results.append(result)
         if result.refusal is not None and update.is_atomic:
-            return Updated(state, [result] * len(update.operations))
+            break
         told_bytes += len(result.packed)
         if told_bytes > bytes_max:
             raise BadRequest(f"the answers of one update have at most {bytes_max} bytes")
@@ -149,28 +215,7 @@ def state_after_update(
             raise BadRequest("too many appends to a long string at once; join their texts")
         if draft.ranked > RANKED_MAX:
             raise BadRequest("too many pops or ranges of a large key at once; send fewer")
-        has_won = has_won or (result.number > 0 and has_one_winner(operation))
-        results.append(result)
-    # A delete always leaves a tombstone, also of values of which nothing is shown.
-    if not draft.is_changed and (
-        Delete() not in update.operations or all(before.deleted for before in values)
-    ):
-        return Updated(state, results)
-    seen, new = {**replaced, actor: dot.counter}, draft.content
-    current = [] if new is None else [new]
-    kept = _unsettled(draft.expired, moment.settled_ms) if level >= 3 else []
-    value = to_value(Version(seen, kept + current, level), now_ms)
-    if kept and len(value.body) > bytes_max:
-        value = to_value(Version(seen, current, level), now_ms)
-    _check_size(value, new, values, now_ms, bytes_max)
-    due_ms = None
-    if new is old and new is not None and old_at_ms is not None and old_at_ms < new.end_ms:
-        due_ms = old_at_ms + LATE_MS
-    confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
-    if confirm is not None:
-        due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
-    after = state.write(actor, encode_value(value), replaced, floor)
-    return Updated(after, results, has_won and update.confirms, confirm, due_ms)
+    return results
 
 
 def expires_by(state: Siblings, at_ms: float) -> bool:
@@ -183,18 +228,31 @@ def expires_by(state: Siblings, at_ms: float) -> bool:
     return any(instant is not None and instant <= at_ms for instant in instants)
 
 
+def can_shrink(state: Siblings, settled_ms: int) -> bool:
+    """Whether an update could drop something from a state, if all is settled up to this instant.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    old = (resets.is_old(one, settled_ms) for value in values_of(state) for one in resets_of(value))
+    return expires_by(state, settled_ms) or any(old)
+
+
 def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
-    """Of too many, the oldest stays: it is the one that the other side of a split has too."""
-    kept = [life for life in expired if life.end_ms > settled_ms]
-    return kept if len(kept) < LIVES_MAX else [kept[0], *kept[2 - LIVES_MAX :]]
+    return [life for life in expired if life.end_ms > settled_ms]
+
+
+def _size_bytes(value: Value) -> int:
+    """Without the clock, for which messages have room of their own."""
+    return len(value.body) + (len(pack(kept)) if (kept := resets_of(value)) else 0)
 
 
 def _check_size(
     value: Value, content: Content | None, before: Sequence[Value], now_ms: int, bytes_max: int
 ) -> None:
     """Concurrent updates can exceed a limit together. Such a key may change, but not grow."""
-    size = len(value.body)
-    if size > bytes_max and size > sum(len(one.body) for one in before):
+    size = _size_bytes(value)
+    if size > bytes_max and size > sum(map(_size_bytes, before)):
         raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
     if size <= MEMBERS_MAX * _MEMBER_BYTES_MIN or (members := _members(content)) <= MEMBERS_MAX:
         return

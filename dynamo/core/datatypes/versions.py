@@ -1,11 +1,14 @@
 """A data type as one sibling of a key: an ordinary `Value`, so replication need not know of it.
 
-                     level 2, and tombstones        level 3
-    datatype_state   the dots that its writer had   an array: the same, and the earliest instant at
-                     seen, by actor                 which one of its lives expires
-    body             the `Content`, or nothing      an array: a `Content` for each life
+    level   datatype_state                                         body
+    2       the dots that its writer had seen, by actor            the `Content`
+    3       an array: the same, and the earliest instant at        an array: a `Content` for each
+            which one of its lives expires                         life
+    4       that array with the origins, the ended origins and     the same
+            the resets
 
-Both are MessagePack. The value expires with the last of its lives.
+Both are MessagePack. The value expires with the last of its lives. A tombstone has no body, and
+below level 4 it has the state of level 2.
 
 A value without `datatype_state` is a plain object, whatever its bucket and its content type.
 """
@@ -15,17 +18,20 @@ from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.content import Content, FloatRun, Run
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, make_value
 from dynamo.errors import CodecError
 
 LIVES_MAX: Final = 9
-"""Of one version: the current life, and the expired ones that may still be extended."""
+"""Of one version: those that are shown, and the expired ones that may still be extended."""
+
+DEPTH_MAX: Final = 32
+"""The deepest nesting of maps."""
 
 _T = TypeVar("_T")
-_PAIR: Final = b"\x92"  # begins an array of two items
+_LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # arrays of two and five items
 
 pack = msgspec.msgpack.Encoder().encode
 
@@ -43,9 +49,21 @@ def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
     return unpack
 
 
+class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A run as the update that removed it had seen it (`resets.py`)."""
+
+    path: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=DEPTH_MAX + 1)]
+    run: Run | FloatRun
+    at_ms: int
+
+
 unpack_content = unpacker(Content, "the content of a data type")
 _unpack_seen = unpacker(dict[Actor, int], "the clock of a data type")
 _unpack_state = unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
+_unpack_state_of_level_4 = unpacker(
+    tuple[dict[Actor, int], int | None, tuple[int, int], int, list[Reset]],
+    "the state of a data type",
+)
 _unpack_lives: Callable[[bytes], list[Content]] = unpacker(
     Annotated[list[Content], msgspec.Meta(min_length=1, max_length=LIVES_MAX)],  # type: ignore[arg-type]
     "the lives of a data type",
@@ -58,29 +76,36 @@ class Version(NamedTuple):
     Attributes:
         seen: the key's clock when it was written. It has removed each entry that this covers and
             that it lacks.
-        lives: oldest first; none in a tombstone, and one at level 2.
+        lives: the one that ends last comes last; none in a tombstone, and one at level 2.
         level: whose rules its writer followed.
         written_at_ms: when; `to_value` takes it as an argument.
+        origins_ms: when its key was last made from nothing (`deletes.py`); the earliest and the
+            latest, since several nodes may have done that.
+        ended_ms: deletes have ended all origins up to this one.
+        resets: of runs that another replica may have continued (`resets.py`).
     """
 
     seen: Context
     lives: Sequence[Content] = ()
     level: int = 2
     written_at_ms: int = 0
+    origins_ms: tuple[int, int] = (0, 0)
+    ended_ms: int = -1
+    resets: Sequence[Reset] = ()
 
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, lives, level, _ = version
-    if not lives:
-        body, state = b"", pack(dict(seen))
-    elif level < 3:
-        body, state = pack(lives[-1]), pack(dict(seen))
-    else:
-        first = min(lives, key=_end_ms)
-        body, state = pack(lives), pack((dict(seen), first.expires_at_ms))
-    at_ms = max(lives, key=_end_ms).expires_at_ms if lives else None
-    return make_value(body, "", "", (), (), (), now_ms, at_ms, state, not lives)
+    seen, lives, level = dict(version.seen), version.lives, version.level
+    first_ms = min(lives, key=_end_ms).expires_at_ms if lives else None
+    last_ms = max(lives, key=_end_ms).expires_at_ms if lives else None
+    state: object = seen
+    if level >= 4:
+        state = seen, first_ms, version.origins_ms, version.ended_ms, version.resets
+    elif level == 3 and lives:
+        state = seen, first_ms
+    body = pack(lives if level >= 3 else lives[-1]) if lives else b""
+    return make_value(body, "", "", (), (), (), now_ms, last_ms, pack(state), not lives)
 
 
 def to_version(value: Value) -> Version:
@@ -89,20 +114,23 @@ def to_version(value: Value) -> Version:
     Raises:
         CodecError: the value is none of a data type.
     """
-    if value.deleted:
-        return Version(_unpack_seen(value.datatype_state))
-    if (level := level_of(value)) < 3:
-        seen, lives = _unpack_seen(value.datatype_state), [unpack_content(value.body)]
-    else:
-        (seen, _), lives = _unpack_state(value.datatype_state), _unpack_lives(value.body)
-    last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
-    last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
-    return Version(seen, lives, level, value.modified_at_ms)
+    state, level, at_ms = value.datatype_state, level_of(value), value.modified_at_ms
+    lives: list[Content] = []
+    if not value.deleted:
+        lives = _unpack_lives(value.body) if level >= 3 else [unpack_content(value.body)]
+        last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
+        last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
+    if level >= 4:
+        seen, _, origins_ms, ended_ms, resets = _unpack_state_of_level_4(state)
+        return Version(seen, lives, level, at_ms, origins_ms, ended_ms, resets)
+    seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
+    origin_ms = lives[-1].created_at_ms if lives else 0
+    return Version(seen, lives, level, at_ms, (origin_ms, origin_ms))
 
 
 def level_of(value: Value) -> int:
     """The level of a cluster that can store this value of a data type."""
-    return 3 if value.datatype_state[:1] == _PAIR else 2
+    return _LEVEL_BY_FIRST_BYTE.get(value.datatype_state[:1], 2)
 
 
 def first_expiry_ms(value: Value) -> int | None:
@@ -111,9 +139,18 @@ def first_expiry_ms(value: Value) -> int | None:
     Raises:
         CodecError: the value is malformed.
     """
-    if value.deleted or level_of(value) < 3:
+    if value.deleted or (level := level_of(value)) < 3:
         return None if value.deleted else value.expires_at_ms
-    return _unpack_state(value.datatype_state)[1]
+    return (_unpack_state if level == 3 else _unpack_state_of_level_4)(value.datatype_state)[1]
+
+
+def resets_of(value: Value) -> Sequence[Reset]:
+    """Those of a value. Decodes no body.
+
+    Raises:
+        CodecError: the value is malformed.
+    """
+    return _unpack_state_of_level_4(value.datatype_state)[4] if level_of(value) >= 4 else ()
 
 
 def _end_ms(life: Content) -> float:

@@ -7,6 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.quorum import Conflicts
 from dynamo.core.regions.book import (
@@ -101,7 +102,7 @@ def prefix_of(bucket: Bucket) -> bytes:
 
 def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
     """The conflict policy and the data type."""
-    return properties.conflicts, str(properties.everything.get("datatype") or "")
+    return properties.conflicts, properties.datatype
 
 
 def with_name(book: Book, name: str, identity: RegionId) -> Book:
@@ -194,6 +195,11 @@ def drafted(book: Book, asked: Sharing, properties: Properties, origin: bytes) -
     if asked.claims not in ("", EACH, *among):
         raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
     conflicts, datatype = fixed_in(properties)
+    if asked.deletes == "win" and not (datatype or asked.names[0] == REDIS_TYPE):
+        raise BadRequest(
+            "deletes can win only in Redis databases and in buckets of a data type; to extend a"
+            " session that is a plain object, touch it, which undoes no delete"
+        )
     before = book.entries.get(asked.prefix.hex())
     version = before.version + 1 if before else 1
     share = Share(

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from dynamo.core.actors import of_region
 from dynamo.core.cluster.facts import REGIONS, Fact, newer
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
@@ -169,6 +170,12 @@ class RegionFacts:
                 f"this has one winner, and {book.name} does not decide that for {share}: {where}see"
                 " `dynamo region share --claims`"
             )
+
+    def is_remote(self, actor: Actor) -> bool:
+        """Whether an actor is surely of another region."""
+        book = self.book
+        found = [region for region in book.regions if of_region(actor, region) == actor]
+        return bool(found) and book.me not in found
 
     def settled_ms(self, key: bytes, at_ms: int) -> int:
         """The latest instant up to `at_ms` that no other region can have extended unseen."""

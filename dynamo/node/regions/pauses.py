@@ -1,8 +1,8 @@
-"""Gives this node new actors when another region falls silent, and when one is paused.
+"""Gives this node new actors: one of its region, and others for outages and pauses.
 
-*Silence.* A reset of a counter removes all increments of an actor that it has seen any of, also
-later ones. So one DEL in another region would remove what this node adds during a whole outage. A
-new actor's increments survive.
+*Silence.* Below level 4, a reset of a counter removes all increments of an actor that it has seen
+any of, also later ones. So one DEL in another region would remove what this node adds during a
+whole outage. A new actor's increments survive.
 
 *A pause.* A round shows when all nodes of the linked regions have stopped talking to the paused
 one. An actor that is drawn afterwards is *inner*: none of its values can get there. It is published
@@ -36,10 +36,13 @@ class Pauses:
         """A region has answered."""
         self._heard_s[region] = self._around.clock_s()
 
-    def renew_after_silence(self) -> None:
-        """Take a new actor once for each outage of a region that shares something."""
+    def renew(self) -> None:
+        """Take an actor of this region, and below level 4 a new one for each outage of another."""
         around, now_s = self._around, self._around.clock_s()
         book = around.book
+        around.objects.minter.enter_region(book.me)
+        if around.view.level >= 4:
+            return
         sharing = {region for share in book.shares.values() for region in book.others(share)}
         last_s = [self._heard_s.get(region, -math.inf) for region in sharing]
         if now_s >= self._renewed_s + RENEWAL_S_MIN and any(

@@ -175,7 +175,7 @@ class Regions:
 
     async def _look_after_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
-        self._pauses.renew_after_silence()
+        self._pauses.renew()
         self._assembling.drop_idle()
         await self._pauses.seal(self._rounds.values())
         await self._joining.ask_for_flushes()

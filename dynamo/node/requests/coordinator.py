@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.codec import decode_clock, encode_siblings, encode_value
 from dynamo.core.conflicts import is_live, visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.operations import Result, Script, Update, may_claim, touch_from_now
+from dynamo.core.datatypes.operations import (
+    Delete,
+    Result,
+    Script,
+    Update,
+    is_claim,
+    touch_from_now,
+)
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.deaths import is_dead
 from dynamo.core.ids import Key, encode_key
@@ -26,14 +33,14 @@ from dynamo.core.session_tokens import Session
 from dynamo.core.siblings import Context, Siblings
 from dynamo.core.touches import touch_until
 from dynamo.core.values import Value
-from dynamo.errors import NotReady, QuorumError
+from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob, Job
 from dynamo.node.requests.observing import Notable, Observers
 from dynamo.node.requests.pages import Pages
 from dynamo.node.requests.reads.searching import Searching
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.updates.updater import quorums_for
+from dynamo.node.requests.updates.updater import keeps_resets, quorums_for
 from dynamo.node.requests.writes.forwarded import ForwardedWrites
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
@@ -193,7 +200,8 @@ class Coordinator:
             type(one) is Script and one.is_read_only for one in update.operations
         ):
             self._regions.check_takes_writes(encoded)
-        if self._regions.book.prefixes and any(map(may_claim, update.operations)):
+        level = self._env.view.level
+        if self._regions.book.prefixes and any(is_claim(one, level) for one in update.operations):
             self._regions.check_claims(encoded)
         read, write = quorums_for(update, read, write)
         job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)
@@ -257,6 +265,7 @@ class Coordinator:
         timeout_s: float,
         trace: Trace | None = None,
         session: Session | None = None,
+        is_typed: bool = False,
     ) -> Deleted:
         """Store a tombstone that replaces what `context` covers, or without it what a read finds.
 
@@ -264,11 +273,23 @@ class Coordinator:
         after a touch that is on its way, it may be alive. Nothing is read if too few replicas can
         be reached for the tombstone.
 
+        A data type is deleted by an update where that records more than a tombstone can: what it
+        has seen of counters, and that it wins. `is_typed` says that the bucket is for data types.
+
         Raises:
             RequestError: as for `get` and `put`.
         """
         env, writer, deadline_s = self._env, self.pages.writer, self._clock_s() + timeout_s
         existed = has_primaries = True
+        encoded = self._encoded(key)
+
+        def terms() -> dict[str, Any]:
+            left_s = max(deadline_s - self._clock_s(), 0.0)
+            return {"timeout_s": left_s, "trace": trace, "session": session}
+
+        if (share := self._regions.book.share_of(encoded)) and share.deletes_win:
+            _, [result], _ = await self.update(key, Update((Delete(),)), read, write, **terms())
+            return Deleted(context is not None or bool(result.number), False)
         # The siblings of a data type are joined. Only a tombstone that says what it has seen
         # removes the entries that a concurrent update has carried on.
         seen = None
@@ -288,25 +309,25 @@ class Coordinator:
             context = state.context()
             existed = not is_dead(encode_siblings(state), env.cluster_ms())
             if holds_datatype(state):
-                seen = state.seen()
+                seen, is_typed = state.seen(), True
                 existed = content_of(values_of(state), env.cluster_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and env.view.level >= 2:
-            seen = await writer.whole(self._encoded(key), context, write, deadline_s)
+            seen = await writer.whole(encoded, context, write, deadline_s)
+        deleted = Deleted(existed, not (existed or has_primaries))
+        if seen and is_typed and keeps_resets(env, encoded, read, write):
+            try:
+                update = Update((Delete(),), dict(seen))
+                _, [result], _ = await self.update(key, update, read, write, **terms())
+                if result.refusal is None:
+                    return deleted
+            except DynamoError as error:
+                if not error.definite:  # otherwise the tombstone may do, since it needs no read
+                    raise
         tombstone = Value(body=b"", content_type="", modified_at_ms=self._wall_ms(), deleted=True)
         if seen:
             tombstone = to_value(Version(seen), tombstone.modified_at_ms)
-        left_s = max(deadline_s - self._clock_s(), 0.0)
-        await self.put(
-            key,
-            tombstone,
-            context,
-            write,
-            conflicts,
-            timeout_s=left_s,
-            trace=trace,
-            session=session,
-        )
-        return Deleted(existed, not (existed or has_primaries))
+        await self.put(key, tombstone, context, write, conflicts, **terms())
+        return deleted
 
 
 def _written(job: AnyJob) -> Written:

@@ -17,23 +17,28 @@ ALL = ("eu", "us", "asia")
 CALM = options_of(10.0)
 
 
-async def share_again(globe, name, among=("eu", "us"), **options):
-    asked = Sharing(bucket_type=CARTS, among=[*among], **options)
+async def share_again(globe, name, among=("eu", "us"), bucket_type=CARTS, **options):
+    asked = Sharing(bucket_type=bucket_type, among=[*among], **options)
     return (await globe.operate(name, lambda it: it.share(asked))).shares[0]
 
 
 def test_each_region_chooses_whether_its_deletes_win_and_keeps_its_choice():
     async def story(globe):
+        async def deletes_in(name, **options):
+            return (
+                await share_again(globe, name, bucket_type="redis", claims="each", **options)
+            ).deletes
+
         await globe.link("eu", "us")
-        await globe.share("eu", "us")
-        await globe.put("eu1", KEY, "before")
-        assert (await share_again(globe, "eu", deletes="win")).deletes == "win"
-        assert (await share_again(globe, "eu")).deletes == "win"
-        assert (await share_again(globe, "us")).deletes == "lose"
-        await globe.put("us1", KEY, "after")
+        await globe.share("eu", "us", bucket_type="redis", claims="each")
+        await globe.update("eu1", redis("k"), SetText(b"before"))
+        assert await deletes_in("eu", deletes="win") == "win"
+        assert await deletes_in("eu") == "win"
+        assert await deletes_in("us") == "lose"
+        await globe.update("us1", redis("k"), SetText(b"after"))
         await globe.wait("us", "eu")
-        assert await globe.shown("eu1", KEY) == {"before", "after"}
-        assert (await share_again(globe, "eu", deletes="lose")).deletes == "lose"
+        assert (await globe.content("eu1", redis("k"))).value == b"after"
+        assert await deletes_in("eu", deletes="lose") == "lose"
 
     on_globe(story, CALM)
 

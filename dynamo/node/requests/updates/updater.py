@@ -12,7 +12,8 @@
    "missing" while only one replica has the tombstone.
 5. An operation with one winner needs a majority of the primaries in steps 2 and 3, and reads a
    majority again afterwards. Of two such writes, the one whose majority was complete later finds
-   the other there, and is not acknowledged. Both may fail.
+   the other there, and is not acknowledged. Both may fail. Writes of other regions do not count:
+   they arrive at any time, so to miss them proves nothing.
 6. The other write may still arrive after that read. So the winner of a claim confirms it by a
    second write, which makes it outrank all others in the join.
 
@@ -27,7 +28,14 @@ from operator import attrgetter
 from typing import Final
 
 from dynamo.core.datatypes import updates
-from dynamo.core.datatypes.operations import Remove, Update, has_one_winner, names_an_instant
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.operations import (
+    Delete,
+    Remove,
+    Update,
+    has_one_winner,
+    names_an_instant,
+)
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -57,6 +65,17 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
     return replace(read, pr=max(read.pr, majority)), replace(write, pw=max(write.pw, majority))
 
 
+def _are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
+    return 2 * min(read.r, write.needed) > write.n and not write.sloppy
+
+
+def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether updates of an encoded key use level 4, because they can miss acknowledged ones."""
+    book = env.view.regions.book
+    is_shared = bool(book.prefixes) and book.share_of(key) is not None
+    return env.view.level >= 4 and (is_shared or not _are_majorities(read, write))
+
+
 def begin_read(env: Environment, job: AnyJob) -> None:
     """Note the times that count from the start of an update's read."""
     job.sends_until_s = env.loop.time() + env.stragglers_s_max
@@ -70,11 +89,10 @@ def may_settle(env: Environment, job: AnyJob) -> bool:
 
     Returns whether `settle` has to follow the read.
     """
-    are_majorities = 2 * min(job.read.r, job.write.needed) > job.write.n and not job.write.sloppy
-    if are_majorities or env.view.level < 3:
+    if _are_majorities(job.read, job.write) or env.view.level < 3:
         return False
     primaries = env.view.preference_list(job.encoded, job.write.n).primaries
-    if env.view.reachable.issuperset(primaries) and updates.expires_by(job.state, job.settled_ms):
+    if env.view.reachable.issuperset(primaries) and updates.can_shrink(job.state, job.settled_ms):
         return True
     job.settled_ms = 0
     return False
@@ -97,7 +115,7 @@ async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
     """
     update = job.change
     assert isinstance(update, Update)
-    removes = update.context and any(type(one) is Remove for one in update.operations)
+    removes = update.context and any(type(one) in (Remove, Delete) for one in update.operations)
     needed = (update.context or {}) if removes else {}
     wanted = join_contexts(job.known or {}, needed)
     if not wanted or job.state.clock().has_seen(wanted):
@@ -123,12 +141,22 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
     )
     now_ms = time.sure_ms() if needs_time else time.now_ms()
     since_read_s = env.loop.time() - (job.sends_until_s - env.stragglers_s_max)
-    moment = updates.Moment(
-        now_ms, now_ms - round(1000 * since_read_s), job.settled_ms, env.view.level
+    regions, level = env.view.regions, env.view.level
+    share = regions.book.share_of(job.encoded) if regions.book.prefixes else None
+    moment = Moment(
+        now_ms,
+        now_ms - round(1000 * since_read_s),
+        job.settled_ms,
+        level if keeps_resets(env, job.encoded, job.read, job.write) else min(level, 3),
+        share is not None and share.deletes_win,
+        regions.is_remote,
     )
-    job.updated = updated = updates.state_after_update(
+    updated = updates.state_after_update(
         before, actor, floor, update, moment, env.state_bytes_max, env.run_script
     )
+    if updated.has_won and share is not None:
+        regions.check_claims(job.encoded)
+    job.updated = updated
     job.minted_by = None if updated.state is before else actor
     return updated.state
 
@@ -136,13 +164,14 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
 async def confirm(
     env: Environment, job: AnyJob, write: Callable[[AnyJob], Awaitable[None]]
 ) -> None:
-    """Check that no other actor has written the key meanwhile, and mark the claim as won."""
+    """Check that nobody else in this region has written the key, and mark the claim as won."""
     won, sends_until_s = job.updated, env.loop.time() + env.stragglers_s_max
     assert won is not None, "it has won"
 
     def check_alone(state: Siblings) -> None:
-        others = {one: counter for one, counter in state.seen().items() if one != job.minted_by}
-        if not won.state.clock().has_seen(others):
+        known = won.state.seen()
+        unseen = (one for one, counter in state.seen().items() if counter > known.get(one, 0))
+        if any(one != job.minted_by and not env.view.regions.is_remote(one) for one in unseen):
             raise OutcomeUnknown("another node has written the key at the same time")
 
     try:

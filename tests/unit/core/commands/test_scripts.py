@@ -1,8 +1,13 @@
-"""What a script makes of claims that two coordinators have made at the same time."""
+"""When a script has one winner, and what it makes of claims that were made at the same time."""
+
+from functools import partial
+
+import pytest
 
 from dynamo.core.commands.scripts import run_script
+from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
-from dynamo.core.datatypes.operations import Script, Update
+from dynamo.core.datatypes.operations import Increment, Script, SetText, Touch, Update
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, Moment, state_after_update
 from dynamo.core.siblings import EMPTY
 from dynamo.core.users.permissions import Permission
@@ -46,3 +51,37 @@ def test_a_loser_that_was_delayed_does_not_outrank_what_followed_the_winner():
     confirmed = update(winner.state, b"a", winner.confirm, 11).state
     pending = update(confirmed, b"a", swap(b"A", b"A2"), 20).state
     assert shown(pending, update(EMPTY, b"b", swap(b"", b"B"), 9, now_ms=30).state) == b"A2"
+
+
+def script(*commands):
+    calls = (", ".join(f"'{word}'" for word in command.split()) for command in commands)
+    source = " ".join(f"redis.call({call})" for call in calls)
+    return Script(source.encode(), (b"k",), (), tuple(Permission))
+
+
+@pytest.mark.parametrize(
+    ("commands", "has_decided"),
+    [
+        (("incr k", "pttl k", "pexpire k 100"), False),
+        (("zincrby k 1 a", "zincrby k 1 b", "expire k 5"), False),
+        (("set k 1", "get k"), False),
+        (("get k", "incr k"), True),
+        (("expire k 5", "get k", "incr k"), True),
+        (("incr k", "get k", "set k 0"), True),
+        (("zincrby k 1 a", "zadd k 5 b"), True),
+        (("zincrby k 1 a", "zadd k gt incr 5 b"), True),
+    ],
+)
+def test_a_script_has_one_winner_unless_it_only_counts(commands, has_decided):
+    assert update(EMPTY, b"a", script(*commands), 10).has_won == has_decided
+
+
+def test_a_script_that_fails_keeps_what_had_expired():
+    expired = update(EMPTY, b"a", SetText(b"5", expires_at_ms=100), 10).state
+    extended = update(expired, b"b", Touch(9000), 50).state
+    failing, counting = script("set k new", "hset k wrong kind"), Increment(Kind.STRING, 1)
+    moment, run = Moment(200, 200, 0, 3), partial(run_script, Sandbox())
+    after = state_after_update(
+        expired, b"a" * 8, 5, Update((failing, counting)), moment, 2**20, run
+    )
+    assert shown(after.state, extended) == b"6"

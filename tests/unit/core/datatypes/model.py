@@ -2,7 +2,7 @@
 
 loose    no quorums: any replica takes any command; late messages, restarts, lost disks, collection
 strict   R = W = 2, one command at a time: the answers are those of a single copy
-sliding  as loose, and each update gives the key a TTL: while that never runs out, nothing is lost
+sliding  as loose, and each update gives the key a TTL: nothing that it has seen is lost before then
 racing   updates of one state at one instant: only those that name an expiry have a say in it
 claims   the steps of SET NX in any order: the winner's value and expiry are shown
 
@@ -42,11 +42,13 @@ MIXES = (
     ("increment", "increment", "delete", "set"),
     ("add", "remove", "touch", "delete"),
     ("set", "delete", "touch", "increment", "add", "remove"),
+    ("increment", "increment", "delete", "assign"),
     ("add in", "add in", "remove in", "increment in", "assign in", "remove field"),
 )
 SORTED_MIXES = (
     ("add scored", "add scored", "remove scored", "delete"),
     ("increment score",),
+    ("increment score", "increment score", "remove scored", "add scored", "delete"),
     ("add scored", "increment score", "remove scored", "remove all scores", "touch"),
 )
 
@@ -72,6 +74,7 @@ def draw(rng, names, number, now_ms):
     members, counter = (*inner, b"s_set"), (*inner, b"n_counter")
     commands = {
         "set": (SetText(text, expires_at_ms=at_ms), (), True),
+        "assign": (SetText(text), (), True),
         "delete": (Delete(), (), True),
         "touch": (Touch(at_ms), (), False),
         "increment": (Increment(Kind.STRING, amount), (), False),
@@ -110,7 +113,7 @@ class Replica:
     """`past` is the commands that it has heard of; unlike its state, it is never collected."""
 
     def __init__(self, actors, skew_ms, level=3):
-        self.level = level
+        self.level, self.deletes_win, self.is_remote = level, False, lambda _actor: False
         self.actors, self.skew_ms, self.state, self.past = actors, skew_ms, EMPTY, frozenset()
         self.restart()
 
@@ -123,7 +126,9 @@ class Replica:
     def run(self, operation, now_ms, context=None, *, settled_ms=0, touch=()):
         """Returns the dot of the write; None if there was none."""
         before, update = self.state, Update((operation, *touch), context)
-        moment = updates.Moment(now_ms, now_ms, settled_ms, self.level)
+        moment = updates.Moment(
+            now_ms, now_ms, settled_ms, self.level, self.deletes_win, self.is_remote
+        )
         after = updates.state_after_update(before, self.actor, self.floor, update, moment, 2**20)
         self.state, self.floor = after.state, self.floor + 1
         return None if after.state is before else (self.actor, after.state.seen()[self.actor])
@@ -149,11 +154,13 @@ class Loose:
     def __init__(self, rng, mixes=MIXES):
         self.rng, self.actors, self.now_ms = rng, itertools.count(1), 1000
         self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1500))) for _ in range(3)]
+        self.levels = rng.choice(((2, 3, 3), (3, 4), (4,), (4,)))
         for replica in self.replicas:
-            replica.level = rng.choice((2, 3, 3))
+            replica.level = rng.choice(self.levels)
         self.names = rng.choice(mixes)
         self.flying, self.history, self.by_dot = [], [], {}
-        self.removed_by = defaultdict(set)
+        self.removed_by, self.seen_by_a_removal = defaultdict(set), set()
+        self.added_again = set()
 
     def step(self):
         rng = self.rng
@@ -170,7 +177,7 @@ class Loose:
             one.restart()
         elif choice < 0.89 and other is not one:
             other.take(one.state, one.past)
-            self.replicas[self.replicas.index(one)] = Replica(self.actors, one.skew_ms)
+            self.replicas[self.replicas.index(one)] = Replica(self.actors, one.skew_ms, one.level)
         else:
             self.synchronise()
             if all(is_dead(one.state, self.now_ms + one.skew_ms) for one in self.replicas):
@@ -186,9 +193,13 @@ class Loose:
         dot = at.run(command.operation, now_ms, context, settled_ms=self.rng.choice((0, now_ms)))
         if dot is None:
             return
-        for earlier in seen if command.replaces else ():
+        for earlier in at.past if command.replaces else ():
             if self.history[earlier].path[: len(command.path)] == command.path:
-                self.removed_by[earlier].add(number)
+                self.seen_by_a_removal.add(earlier)
+                if earlier in seen and command.name in ("add", "add in"):
+                    self.added_again.add(earlier)  # it may stay in a life that had expired
+                elif earlier in seen:
+                    self.removed_by[earlier].add(number)
         self.history.append(command)
         self.by_dot[dot] = number
         at.past |= {number}
@@ -218,10 +229,15 @@ class Loose:
         if {"set", "touch"} & set(self.names):
             return
         shown = commands_in(first, self.by_dot)
-        removals = [command.path for command in self.history if command.name == "remove field"]
+        removals = [command.path for command in self.history if command.replaces]
         for number, command in enumerate(self.history):
-            is_add = command.name.startswith("add") and not self.removed_by[number]
-            is_increment = command.name.startswith("increment") and command.path not in removals
+            is_replaced = self.removed_by[number] or number in self.added_again
+            is_add = command.name.startswith("add") and not is_replaced
+            # Below level 4, a removal may also drop the increments that it has not seen.
+            is_reset = any(command.path[: len(path)] == path for path in removals)
+            if self.levels == (4,):
+                is_reset = number in self.seen_by_a_removal
+            is_increment = command.name.startswith("increment") and not is_reset
             if (is_add or is_increment) and number not in shown:
                 raise Broken("an addition is lost")
 
@@ -251,7 +267,7 @@ class SingleCopy:
         name, operation = command.name, command.operation
         if self.expires_at_ms is not None and self.expires_at_ms <= now_ms:
             self.__init__()
-        if name == "set":
+        if name in ("set", "assign"):
             self.kind, self.held = "string", {number: number}
             self.expires_at_ms = operation.expires_at_ms
         elif name == "touch":
@@ -269,10 +285,10 @@ class SingleCopy:
 def strict(rng):
     actors, now_ms, single, by_dot = itertools.count(1), 1000, SingleCopy(), {}
     replicas, names = [Replica(actors, 0, 2) for _ in range(3)], rng.choice(MIXES[:-1])
-    upgrade_at = rng.randrange(-STEPS, 2 * STEPS)
+    upgrade_at, highest = rng.randrange(-STEPS, 2 * STEPS), rng.choice((3, 4))
     for number in range(STEPS):
         for replica in replicas:
-            replica.level = 2 + (number >= upgrade_at)
+            replica.level = highest if number >= upgrade_at else 2
         at, asked = rng.sample(replicas, 2)
         told = rng.choice([other for other in replicas if other is not at])
         now_ms += rng.choice((0, 0, 1, 15))
@@ -300,8 +316,8 @@ TTL_MS = 100
 
 def sliding(rng):
     actors, now_ms, by_dot = itertools.count(1), 1000, {}
-    replicas = [Replica(actors, 0) for _ in range(3)]
-    names, expected, members = rng.choice((["increment"], ["add", "add", "remove"])), set(), {}
+    replicas = [Replica(actors, 0, rng.choice((3, 4))) for _ in range(3)]
+    names, until_ms, removed = rng.choice((["increment"], ["add", "add", "remove"])), {}, set()
     for number in range(STEPS // 2):  # so few that no replica has too many lives
         now_ms += rng.choice((1, TTL_MS // 2, TTL_MS - 1))
         at, name, settled_ms = rng.choice(replicas), rng.choice(names), 0
@@ -313,14 +329,16 @@ def sliding(rng):
         touch, own = [Touch(now_ms + TTL_MS)], b"%d" % number
         operation = Add(Kind.SET, (own,)) if len(names) > 1 else Increment(Kind.STRING, 4**number)
         by_dot[at.run(operation, now_ms, settled_ms=settled_ms, touch=touch)] = number
-        expected.add(members.setdefault(own, number))
+        until_ms |= dict.fromkeys(commands_in(read(at.state, now_ms), by_dot), now_ms + TTL_MS)
         if name == "remove" and (others := sorted({*read(at.state, now_ms).value} - {own})):
             member = rng.choice(others)
             at.run(Remove(Kind.SET, (member,)), now_ms, settled_ms=settled_ms)
-            expected.discard(members[member])
-    shown = commands_in(read(merged(replicas), now_ms), by_dot)
-    if shown != expected:
-        raise Broken("a removed value is back" if shown - expected else "an addition is lost")
+            removed.add(int(member))
+        shown = commands_in(read(merged(replicas), now_ms), by_dot)
+        if shown & removed:
+            raise Broken("a removed value is back")
+        if {number for number, at_ms in until_ms.items() if now_ms < at_ms} - removed - shown:
+            raise Broken("an addition is lost")
 
 
 def merged(replicas):

@@ -9,15 +9,25 @@ from dynamo.core.datatypes.join import join, values_of
 from dynamo.core.datatypes.versions import to_version
 from tests.planted import datatype_bugs as bugs
 from tests.search import sized
-from tests.unit.core.datatypes import model
+from tests.unit.core.datatypes import model, outages
 
 
 @pytest.mark.parametrize(
     "world",
-    [model.loose, model.loose_sorted, model.strict, model.sliding, model.racing, model.claims],
+    [
+        model.loose,
+        model.loose_sorted,
+        model.strict,
+        model.sliding,
+        model.racing,
+        model.claims,
+        outages.windows,
+        outages.logouts,
+        outages.leases,
+    ],
 )
 def test_no_rule_is_broken(world):
-    for seed in range(sized(60, thorough=5000)):
+    for seed in range(sized(60 if world.__module__ == model.__name__ else 20, thorough=5000)):
         world(Random(seed))
 
 
@@ -34,6 +44,11 @@ def test_no_rule_is_broken(world):
         (bugs.removals_spare_expired_lives, model.loose, "is back"),
         (bugs.the_longer_life_wins, model.racing, "changed the expiry"),
         (bugs.the_latest_claim_wins, model.claims, "replaced the winner|two holders"),
+        (bugs.overlap_is_one_life, outages.windows, "outlasts"),
+        (bugs.any_update_extends, outages.windows, "outlasts"),
+        (bugs.resets_are_not_recorded, model.loose, "is lost"),
+        (bugs.a_save_is_a_new_session, outages.logouts, "is back"),
+        (bugs.a_confirmed_claim_drops_pending_ones, outages.leases, "no winner"),
     ],
 )
 def test_a_wrong_rule_is_found(bug, world, rule):

@@ -1,0 +1,28 @@
+"""When and under which rules an update is applied, as its coordinator knows it."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from dynamo.core.ids import Actor
+
+
+class Moment(NamedTuple):
+    """All that an update knows beside its key. Instants are of the cluster's time.
+
+    Attributes:
+        now_ms: TTLs count from here. It stands still during the update.
+        read_at_ms: when the read before the update began. A key that has expired since then counts
+            as alive, because that read may have missed an extension.
+        settled_ms: lives that expired by then are settled (`updates.py`).
+        level: whose rules apply. That is the cluster's level, but at most 3 where each update reads
+            all acknowledged ones, since the records of level 4 would tell it nothing.
+        deletes_win: a delete also ends the concurrent updates of what it deletes (`deletes.py`).
+        is_remote: whether an actor is of another region, whose claims are no rivals.
+    """
+
+    now_ms: int
+    read_at_ms: int
+    settled_ms: int
+    level: int
+    deletes_win: bool = False
+    is_remote: Callable[[Actor], bool] = lambda _actor: False

@@ -1,0 +1,180 @@
+"""A reset of a counter subtracts the increments that it has seen, and no others.
+
+    both   a's run has 3 changes and the total 30
+    eu     DEL: the run is gone, and a `Reset` has (3 changes, 30)
+    us     a adds 5: the run has 4 changes and the total 35
+
+    joined: the run has 4 changes and the total 5, beside the same `Reset`
+
+Any update that removes a run resets it: a delete, an assignment, the removal of a field. A version
+stores each run less its own reset of it. So a read of one version needs nothing from here, and a
+join first brings all versions to the latest reset of each run.
+
+A run that is left with no changes is *spent*. A version that forgets its reset removes it whole,
+with all later increments, as it does below level 4. That loses nothing once its actor has seen the
+reset, so an actor forgets the resets of its own spent runs. Those of an actor that never writes
+again are forgotten a day after they are settled.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Node, Run, exact_parts
+from dynamo.core.datatypes.moment import Moment
+from dynamo.core.datatypes.trees import has_removed
+from dynamo.core.datatypes.versions import Reset, Version
+from dynamo.core.ids import Actor
+from dynamo.core.siblings import Context
+
+KEPT_MS: Final = 86_400_000
+"""Allows for a link that works in only one direction."""
+
+SPENT_MAX: Final = 10_000
+"""Resets of spent runs in one version. The oldest are forgotten first."""
+
+AnyRun: TypeAlias = Run | FloatRun
+RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
+"""The path of a run's node, its dot, and its type."""
+
+
+def runs_in(lives: Iterable[Content]) -> dict[RunId, AnyRun]:
+    """All runs of some lives."""
+    return {_id(path, run): run for life in lives for path, run in _runs(life.root, ())}
+
+
+def latest(versions: Iterable[Version]) -> dict[RunId, Reset]:
+    """For each run that was reset, the reset that has seen the most of it."""
+    resets = (reset for version in versions for reset in version.resets)
+    ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
+    return {_id(reset.path, reset.run): reset for reset in ordered}
+
+
+def rebased(versions: Sequence[Version]) -> Sequence[Version]:
+    """These versions with each run less the latest reset that any of them has."""
+    if len(versions) < 2 or not (newest := latest(versions)):
+        return versions
+    return [_rebased(version, newest) for version in versions]
+
+
+def tree_of(resets: Iterable[Reset]) -> Node:
+    """The runs as these resets have seen them, each at its path."""
+    root = Node()
+    for reset in resets:
+        node = root
+        for name in reset.path:
+            node = node.children.setdefault(name, Node())
+        node.entries += (reset.run,)
+    return root
+
+
+class Resetting:
+    """Finds the resets for the version that an update writes."""
+
+    def __init__(self, versions: Sequence[Version], joined: Iterable[Content]) -> None:
+        """Note the runs and resets of a key, before the update changes its lives."""
+        self._runs = runs_in(joined)
+        self._resets = latest(versions)
+        self._complete = set(self._resets)
+        for version in versions if self._resets else ():
+            runs, own = runs_in(version.lives), latest([version])
+            self._complete &= {
+                name
+                for name, reset in self._resets.items()
+                if _is_complete(reset, version.seen, runs, own)
+            }
+
+    def after(
+        self, left: Iterable[Content], stored: Iterable[Content], actor: Actor, moment: Moment
+    ) -> tuple[list[Reset], list[Reset]]:
+        """The resets of runs that go on, and those of spent ones.
+
+        Args:
+            left: the lives as the update has left them.
+            stored: those of them that it keeps.
+            actor: of the update.
+            moment: of the update.
+        """
+        if not (self._runs or self._resets):
+            return [], []
+        resets, complete = dict(self._resets), set(self._complete)
+        unchanged, going_on = runs_in(left), runs_in(stored)
+        for name, run in self._runs.items():
+            if name not in unchanged and (whole := _moved(run, resets.pop(name, None), None)):
+                resets[name] = Reset(name[0], whole, moment.now_ms)
+                complete.add(name)
+        spent = [
+            reset
+            for name, reset in resets.items()
+            if name in complete and name not in going_on and reset.run.actor != actor
+            if not is_old(reset, moment.settled_ms)
+        ]
+        spent.sort(key=lambda reset: reset.at_ms)
+        return [reset for name, reset in resets.items() if name in going_on], spent[-SPENT_MAX:]
+
+
+def is_old(reset: Reset, settled_ms: int) -> bool:
+    """Whether a reset may be forgotten if its run is spent."""
+    return reset.at_ms + KEPT_MS <= settled_ms
+
+
+def _is_complete(
+    reset: Reset, seen: Context, runs: Mapping[RunId, AnyRun], resets: Container[RunId]
+) -> bool:
+    """Whether a reset covers all that a version knows of its run.
+
+    If the rest expires or is removed whole, to keep the reset would let that rest come back.
+    """
+    if (run := runs.get(name := _id(reset.path, reset.run))) is not None:
+        return run.changes <= reset.run.changes
+    return name in resets or not has_removed(seen, reset.run)
+
+
+def _id(path: tuple[bytes, ...], run: AnyRun) -> RunId:
+    return path, run.actor, run.counter, type(run)
+
+
+def _runs(node: Node, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[bytes, ...], AnyRun]]:
+    for entry in node.entries:
+        if isinstance(entry, Run | FloatRun):
+            yield path, entry
+    for name, child in node.children.items():
+        yield from _runs(child, (*path, name))
+
+
+def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
+    own = latest([version])
+
+    def rest(path: tuple[bytes, ...], run: AnyRun) -> AnyRun | None:
+        if (reset := newest.get(name := _id(path, run))) is None:
+            return run
+        if run.changes <= reset.run.changes:
+            own[name] = reset  # so this version does not remove what another has added since
+            return None
+        return _moved(run, own.get(name), reset)
+
+    lives = [replace(life, root=_mapped(life.root, (), rest)) for life in version.lives]
+    return version._replace(lives=lives, resets=[*own.values()])
+
+
+def _mapped(
+    node: Node, path: tuple[bytes, ...], new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None]
+) -> Node:
+    """A copy of a tree with other runs, and without the nodes of which nothing is left."""
+    entries = (new(path, one) if isinstance(one, Run | FloatRun) else one for one in node.entries)
+    children = {name: _mapped(child, (*path, name), new) for name, child in node.children.items()}
+    return Node(
+        tuple(filter(None, entries)), {name: one for name, one in children.items() if one.exists}
+    )
+
+
+def _moved(run: AnyRun, old: Reset | None, new: Reset | None) -> AnyRun | None:
+    """A run less the `new` reset instead of the `old` one; None if its total would not fit."""
+    signed = [(sign, reset.run) for sign, reset in ((1, old), (-1, new)) if reset is not None]
+    if isinstance(run, Run):
+        total = run.total + sum(sign * one.total for sign, one in signed if isinstance(one, Run))
+        return replace(run, total=total) if total in NUMBERS else None
+    terms = [sign * part for sign, one in signed if isinstance(one, FloatRun) for part in one.parts]
+    parts = exact_parts([*run.parts, *terms])
+    return None if parts is None else replace(run, parts=parts)

@@ -1,0 +1,191 @@
+"""What counters, sessions and scripts of a shared database show when regions hear of each other."""
+
+import asyncio
+
+import pytest
+
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Increment
+from dynamo.core.ids import encode_key
+from dynamo.core.regions.changes import Sharing
+from dynamo.errors import BadRequest
+from tests.simulation.regions.globe import on_globe, options_of, redis
+from tests.simulation.support.links import Cut
+from tests.simulation.support.redis_clients import redis as talk
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+COUNT = """local hits = redis.call('incr', KEYS[1])
+    if redis.call('pttl', KEYS[1]) < 0 then redis.call('pexpire', KEYS[1], 60000) end return hits"""
+COUNT_AFTER_A_SET = """if redis.call('pttl', KEYS[1]) < 0 then
+    redis.call('set', KEYS[1], 0, 'px', 60000) end return redis.call('incr', KEYS[1])"""
+
+
+async def shared(globe, claims="each", deletes=None):
+    await globe.link("eu", "us")
+    asked = Sharing(
+        bucket_type="redis", bucket="0", among=["eu", "us"], claims=claims, deletes=deletes
+    )
+    for name in asked.among:
+        await globe.operate(name, lambda it: it.share(asked))
+    await globe.serving("eu", "us")
+
+
+def script(source, key):
+    return f'EVAL "{" ".join(source.split())}" 1 {key}'
+
+
+async def say(globe, node, command):
+    [reply] = await talk(globe.world_of(node), node, command)
+    return reply
+
+
+async def everywhere(globe, command):
+    """The reply that both regions give when each has all of the other."""
+    globe.heal("eu", "us")
+    await globe.wait("eu", "us")
+    await globe.wait("us", "eu")
+    [reply] = {await say(globe, node, command) for node in ("eu1", "us1")}
+    return reply
+
+
+async def hit(globe, node, window_s):
+    if (hits := await say(globe, node, "INCR limit")) == 1:
+        await say(globe, node, f"EXPIRE limit {window_s}")
+    return hits
+
+
+def test_windows_that_ended_during_an_outage_do_not_add_up():
+    async def story(globe):
+        await shared(globe)
+        globe.cut("eu", "us", Cut.REFUSE)
+        for number in range(60):
+            for node in ("eu1", "us1")[: 1 + (number > 4)]:
+                assert await hit(globe, node, 4) <= 10
+            await asyncio.sleep(0.4)
+        globe.heal("eu", "us")
+        after = []
+        for _ in range(30):
+            after.append(await hit(globe, "eu1", 4))
+            await asyncio.sleep(0.4)
+        assert max(after) <= 20
+
+    on_globe(story)
+
+
+@pytest.mark.parametrize("ahead_s", [2, 7])
+def test_windows_end_while_the_clocks_of_regions_differ(ahead_s):
+    async def story(globe):
+        for machine in globe._first.machines.values():
+            machine.skew_ms = 1000 * ahead_s
+        await shared(globe)
+        hits = []
+        for number in range(150):
+            hits.append(await hit(globe, ("eu1", "us1")[number % 2], 5))
+            await asyncio.sleep(0.2)
+        assert max(hits) <= 5 * (5 + ahead_s + 1)
+
+    on_globe(story)
+
+
+@pytest.mark.parametrize("door", ["DEL", "SET", "HTTP", "HTTP with a context"])
+def test_a_reset_subtracts_what_it_has_seen(door):
+    async def story(globe):
+        await shared(globe)
+        await say(globe, "us1", "INCRBY visits 100")
+        assert await everywhere(globe, "GET visits") == "100"
+        globe.cut("eu", "us", Cut.REFUSE)
+        if door.startswith("HTTP"):
+            found = await globe.worlds["eu"].ask(
+                "eu1", lambda api: api.datatypes.read(redis("visits"), NO_OPTIONS, 5)
+            )
+            await globe.delete("eu1", redis("visits"), None if door == "HTTP" else found.context)
+        else:
+            await say(globe, "eu1", "DEL visits" if door == "DEL" else "SET visits 0")
+        await say(globe, "us1", "INCRBY visits 20")
+        assert await everywhere(globe, "GET visits") == "20"
+
+    on_globe(story)
+
+
+def test_a_key_does_not_grow_with_the_number_of_outages():
+    async def story(globe):
+        await shared(globe)
+        sizes, stored = [], globe.worlds["eu"].node("eu1").stores.objects
+        for _ in range(3):
+            globe.cut("eu", "us", Cut.REFUSE)
+            await asyncio.sleep(15)
+            for node in ("eu1", "us1"):
+                await globe.update(node, redis("hot"), Increment(Kind.STRING, 1))
+            await everywhere(globe, "GET hot")
+            sizes.append(len(stored.get(encode_key(redis("hot")))))
+            await asyncio.sleep(300 if len(sizes) == 2 else 0)
+        assert sizes[2] <= sizes[1]
+
+    on_globe(story, options_of(10.0, heartbeat_interval_s=2.0))
+
+
+@pytest.mark.parametrize("door", ["Redis", "HTTP"])
+@pytest.mark.parametrize("has_crossed", [True, False])
+def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(door, has_crossed):
+    async def story(globe):
+        await shared(globe, deletes="win")
+        if not has_crossed:
+            globe.cut("eu", "us", Cut.REFUSE)
+        await say(globe, "eu1", "SET session ann EX 3600")
+        if has_crossed:
+            await everywhere(globe, "GET session")
+            globe.cut("eu", "us", Cut.REFUSE)
+        await say(globe, "eu1", "SET session earlier EX 3600")
+        await asyncio.sleep(1)
+        if door == "HTTP":
+            await globe.delete("us1", redis("session"))
+        else:
+            await say(globe, "us1", "DEL session")
+        await say(globe, "eu2", "SET session later EX 3600")
+        assert await everywhere(globe, "GET session") is None
+        await say(globe, "eu1", "SET session bob")
+        assert await everywhere(globe, "GET session") == "bob"
+
+    on_globe(story)
+
+
+def test_deletes_cannot_win_among_plain_objects():
+    async def story(globe):
+        await globe.link("eu", "us")
+        asked = Sharing(bucket_type="default", bucket="b", among=["eu", "us"], deletes="win")
+        with pytest.raises(BadRequest, match="only in Redis databases"):
+            await globe.operate("eu", lambda it: it.share(asked))
+
+    on_globe(story)
+
+
+def test_a_script_is_refused_in_another_region_only_if_it_decides():
+    async def story(globe):
+        await shared(globe, claims="eu")
+        assert await say(globe, "us1", script(COUNT, "limit")) == 1
+        refusal = await say(globe, "us1", script(COUNT_AFTER_A_SET, "other"))
+        assert "does not decide" in str(refusal)
+        assert "unknown" not in str(refusal)
+        assert await everywhere(globe, "EXISTS limit other") == 1
+
+    on_globe(story)
+
+
+def test_scripts_of_another_region_are_no_rivals():
+    async def story(globe):
+        await shared(globe)
+
+        async def limiter(node):
+            replies = []
+            for _ in range(100):
+                replies.append(await say(globe, node, script(COUNT_AFTER_A_SET, "limit")))
+                await asyncio.sleep(0.003)
+            return replies
+
+        for replies in await asyncio.gather(limiter("eu1"), limiter("us2")):
+            assert [reply for reply in replies if not isinstance(reply, int)] == []
+        assert await everywhere(globe, "GET limit") == "200"
+
+    on_globe(story)
