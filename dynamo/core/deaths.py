@@ -41,13 +41,16 @@ def tombstone_for(state: Siblings) -> bytes:
 
     It has the time of the newest of them. So where the newest value is shown, it hides the
     concurrent ones that they hid, and no others. That of a data type has seen all their entries,
-    so a concurrent update brings back none, whether they had it or had removed it.
+    so a concurrent update brings back none, whether they had it or had removed it. It also repeats
+    what deletes have ended (`datatypes/deletes.py`).
 
     Raises:
         CodecError: a stored value is malformed.
     """
     values = values_of(state)
     at_ms = max((value.modified_at_ms for value in values), default=0)
-    if any(value.datatype_state for value in values):
-        return encode_value(to_value(Version(state.seen()), at_ms))
+    if versions := versions_of(values):
+        ended_ms = max(version.ended_ms for version in versions)
+        version = Version(state.seen(), level=4 if ended_ms >= 0 else 2, ended_ms=ended_ms)
+        return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

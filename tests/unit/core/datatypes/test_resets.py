@@ -1,13 +1,14 @@
-"""The records of resets make counters exact, and do not pile up."""
+"""The records of resets and of winning deletes last as long as they are needed, and no longer."""
 
 import itertools
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import values_of
-from dynamo.core.datatypes.operations import Delete, Increment, Remove
+from dynamo.core.datatypes.operations import Delete, Increment, Remove, SetText
 from dynamo.core.datatypes.resets import KEPT_MS
 from dynamo.core.datatypes.updates import can_shrink
 from dynamo.core.datatypes.versions import resets_of
+from dynamo.core.deaths import tombstone_for
 from tests.unit.core.datatypes.model import Replica, read
 
 
@@ -51,3 +52,16 @@ def test_a_run_whose_total_no_longer_fits_is_removed_whole():
         counting.take(removing.state)
         assert (content := read(counting.state, 1000)) is None or content.value == b"1"
         counting.run(Increment(Kind.STRING, 2**62), 1000)
+
+
+def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
+    saving, leaving = pair()
+    leaving.deletes_win = True
+    leaving.run(SetText(b"ann"), 1000)
+    saving.take(leaving.state)
+    saving.run(SetText(b"ann, saved"), 3000)
+    leaving.run(Delete(), 2000)
+    leaving.run(SetText(b"bob", expires_at_ms=5000), 4000)
+    full = leaving.state
+    saving.take(full.write(leaving.actor, tombstone_for(full), full.seen(), leaving.floor))
+    assert read(saving.state, 9000) is None
