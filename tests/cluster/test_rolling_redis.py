@@ -1,4 +1,4 @@
-"""Counters, hashes, leases and TTLs stay right while nodes of 0.2.0 are upgraded, and after."""
+"""Counters, hashes, leases and TTLs stay right while older nodes are upgraded, and after."""
 
 import asyncio
 import itertools
@@ -74,10 +74,13 @@ class Writer:
                 assert LONG_S - (time.monotonic() - began_s) - 1 < await client.ttl(name) <= LONG_S
 
 
+@pytest.mark.parametrize(
+    "release", [Release("12f5cc1", "0.2.0"), Release("e2f7086", "0.3.0")], ids=lambda it: it.version
+)
 async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(
-    tmp_path, tmp_path_factory
+    release, tmp_path, tmp_path_factory
 ):
-    old = built(Release("12f5cc1", "0.2.0"), tmp_path_factory.mktemp("release"))
+    old = built(release, tmp_path_factory.mktemp("release"))
     base_port = free_base_port(9)
     nodes, ports = (
         [Node(tmp_path, base_port, n) for n in range(3)],
