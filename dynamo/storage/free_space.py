@@ -121,16 +121,11 @@ class FreeSpace:
             await ended.wait()
 
     def give_up(self) -> None:
-        """Nothing can be freed now. No write waits until half of what is left is taken too."""
+        """Nothing can be freed now. Writes wait again only once half of the rest is taken too."""
         free_bytes, wanted_bytes = self._measured()
         self._waits_below_bytes = -math.inf if 16 * free_bytes < wanted_bytes else free_bytes // 2
         for name in [*self._waiting]:
             self._end_wait(name)
-
-    def hope(self) -> None:
-        """Something was freed, so writes wait for more."""
-        self._waits_below_bytes = math.inf
-        self.refresh()
 
     def _end_wait(self, name: object) -> None:
         size_bytes, then, timer = self._waiting.pop(name)

@@ -172,11 +172,14 @@ class HintExpiry(Part):
                 log.info("hints expired", extra={"hints": expired})
 
     async def drop_while(self, is_needed: Callable[[], bool]) -> None:
-        """Drop hints of any age while the disk needs their space, without waiting for the pacer."""
+        """Drop hints of any age while the disk needs their space.
+
+        Writes may wait for that, here and on other nodes. So this is not paced, and sends none.
+        """
         oldest = self._hints.oldest()
         while is_needed() and (rows := list(itertools.islice(oldest, 4 * HINTS_AT_ONCE))):
             # Also those for a target that can be reached: it may be too full to take them.
-            await self._expire_some(rows, is_paced=False)
+            await self._expire_some(rows, is_urgent=True)
 
     def _is_due(self, row: HintRow, before_ms: int, *, is_full: bool) -> bool:
         if row.hinted_at_ms < before_ms:
@@ -184,15 +187,19 @@ class HintExpiry(Part):
         # A hint that is being delivered makes room anyway.
         return is_full and not (self._delivers and row.target in self._view.reachable)
 
-    async def _expire_some(self, rows: Sequence[HintRow], *, is_paced: bool = True) -> None:
+    async def _expire_some(self, rows: Sequence[HintRow], *, is_urgent: bool = False) -> None:
         """Drop some hints, if other nodes have their writes."""
         found = [(row, self._others(row.target, row.key)) for row in rows]
         asked = [(row, others) for row, others in found if others]
-        if is_paced:
+        if not is_urgent:
             await self._pacer.admit(1 + sum(len(others) for _, others in asked))
         await asyncio.sleep(0)  # the pacer may admit many at once, and other tasks must run too
         outcomes = await asyncio.gather(
-            *(self._expire(row, others) for row, others in asked), return_exceptions=True
+            *(
+                self._expire(row, others, sends=self._delivers and not is_urgent)
+                for row, others in asked
+            ),
+            return_exceptions=True,
         )
         for outcome in outcomes:
             # Nodes that did not answer are asked again in another run.
@@ -208,7 +215,7 @@ class HintExpiry(Part):
             enough = len(theirs) > 1 or machines.get(self._view.me) in theirs
         return others if enough and self._view.reachable.issuperset(others) else ()
 
-    async def _expire(self, row: HintRow, others: Sequence[NodeId]) -> None:
+    async def _expire(self, row: HintRow, others: Sequence[NodeId], *, sends: bool) -> None:
         """Drop a hint after all of `others` have its write, unless the hint changes meanwhile.
 
         Raises:
@@ -226,7 +233,7 @@ class HintExpiry(Part):
             if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
             async with self._sending:
-                if not await self._confirms(node, row, clock):
+                if not await self._confirms(node, row, clock, sends=sends):
                     return
         gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -237,9 +244,9 @@ class HintExpiry(Part):
         self._hints.expire(target, key, clock, ended)
         await gone
 
-    async def _confirms(self, node: NodeId, row: HintRow, clock: bytes) -> bool:
+    async def _confirms(self, node: NodeId, row: HintRow, clock: bytes, *, sends: bool) -> bool:
         """Whether a node has a hint's write in a sound record: it merges it, or sends its copy."""
-        if not self._delivers:
+        if not sends:
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
         # Read it again: if the hint is gone, its key may have been collected everywhere.

@@ -102,7 +102,7 @@ class Reclaiming(Part):
             if not await self._replace_chosen() and is_fresh:
                 self._space.refresh()
                 return not (self._space.is_short or self._has_many_hints)
-        self._space.hope()
+        self._space.refresh()
         return True
 
     async def _choose(self) -> None:
@@ -130,7 +130,7 @@ class Reclaiming(Part):
             batch = self._next_batch()
             if await self._replacing.replace(batch, evicts_small=self._evicts_small()):
                 is_freed = True
-                self._space.hope()
+                self._space.refresh()
             await asyncio.sleep(0)
         return is_freed
 

@@ -21,6 +21,7 @@ from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_st
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
 from dynamo.storage.disk.lmdb_room import Room, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
+from dynamo.storage.free_space import WANTED_BYTES_MAX
 from dynamo.storage.records import seal, unseal
 
 Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
@@ -29,6 +30,10 @@ Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
 _MARK_KEY: Final = b"mark"
 _GENERATION_BYTES: Final = 8
 _READ_AHEAD_BYTES_MIN: Final = 2**14
+
+_TIGHT_BYTES: Final = 2 * WANTED_BYTES_MAX
+_SHRUNK_BYTES_MAX: Final = 256
+"""With less space than that, a record of up to this size may be the tombstone of a larger one."""
 
 _T = TypeVar("_T")
 _Cursor: TypeAlias = "lmdb.Cursor[Any]"
@@ -216,11 +221,13 @@ class LmdbStore:
         try:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()
+            # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
+            is_tight = self.room.data_bytes < _TIGHT_BYTES
             with self._env.begin(write=True) as writing:
                 for table, rows in changes.items():
-                    db = self._tables[table]
+                    db, joins_pages = self._tables[table], is_tight and table is Table.OBJECTS
                     for key, value in rows:
-                        if value is None:
+                        if value is None or (joins_pages and len(value) <= _SHRUNK_BYTES_MAX):
                             writing.delete(key, db=db)
                     with writing.cursor(db) as cursor:
                         cursor.putmulti([(key, value) for key, value in rows if value is not None])
