@@ -1,8 +1,11 @@
 """Says when the free space of a store is short, and holds writes back while space is being freed.
 
-    short    less is free than `wanted_bytes`: `node/space/reclaiming.py` frees what it may
+    short    less is free than is wanted: `node/space/reclaiming.py` frees what it may
     low      less than half of that: writes wait for it, so that they cannot outrun it
     full     a further key will hardly fit
+
+A large value needs adjacent pages. Free space in which one did not fit is *scattered*, and does not
+count for a while.
 
 No write is refused here. It waits for a bounded time, and not at all if nothing can be freed.
 """
@@ -14,9 +17,11 @@ from typing import Final, NamedTuple
 
 from dynamo.storage.engine import Engine
 
-WANTED_SHARE: Final = 4
-WANTED_BYTES_MAX: Final = 2 * 2**30
-"""A quarter of the store should be free, up to this. The log needs 1.4 GB."""
+_LOG_BYTES: Final = 2 * 2**30
+"""A node keeps its log open while 1.4 GB are free."""
+
+_SCATTERED_S: Final = 300.0
+"""After so long without a failed write, half as much space counts as scattered."""
 
 WAIT_S_MAX: Final = 1.0
 WAITING_MAX: Final = 10_000
@@ -26,6 +31,16 @@ _QUEUED_S: Final = 0.001
 
 _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
+
+
+def wanted_of(size_bytes: int) -> int:
+    """How much of a store should be free: a quarter up to 2 GiB, and at least an eighth."""
+    return max(min(size_bytes // 4, _LOG_BYTES), size_bytes // 8)
+
+
+def is_near(free_bytes: int, wanted_bytes: int) -> bool:
+    """Whether a store may be short within seconds."""
+    return free_bytes < wanted_bytes + 2 * _LOG_BYTES
 
 
 class _Waiting(NamedTuple):
@@ -49,23 +64,37 @@ class FreeSpace:
         self._waiting: dict[object, _Waiting] = {}
         self._waiting_bytes = self._admitted_bytes = 0
         self._waits_below_bytes = math.inf
+        self._scattered_bytes, self._scattered_until_s = 0, 0.0
 
     def _measured(self) -> tuple[int, int]:
-        """What is free once the queued writes are stored, and what should be."""
+        """What is free and usable once the queued writes are stored, and what should be."""
         held_bytes, room_bytes, _ = self._engine.size
-        wanted_bytes = min((held_bytes + room_bytes) // WANTED_SHARE, WANTED_BYTES_MAX)
-        return max(room_bytes - self._engine.queued_bytes - self._admitted_bytes, 0), wanted_bytes
+        taken_bytes = self._engine.queued_bytes + self._admitted_bytes + self._scattered_bytes
+        return max(room_bytes - taken_bytes, 0), wanted_of(held_bytes + room_bytes)
 
     def refresh(self) -> None:
         """Look at the disk, and let go on the writes that fit now."""
+        if self._scattered_bytes and asyncio.get_running_loop().time() >= self._scattered_until_s:
+            self._take_as_scattered(self._scattered_bytes // 2)
         free_bytes, wanted_bytes = self._measured()
-        self.is_near = free_bytes < 2 * WANTED_BYTES_MAX
+        self.is_near = is_near(free_bytes, wanted_bytes)
         if free_bytes >= wanted_bytes:
             self._waits_below_bytes = math.inf
         for name, waiting in [*self._waiting.items()]:
             if free_bytes - waiting.size_bytes >= wanted_bytes // 2:
                 free_bytes -= waiting.size_bytes
                 self._end_wait(name)
+
+    def did_not_fit(self) -> None:
+        """A write has failed for space. If much is free, its pieces are too small: want more."""
+        if self.is_near:
+            free_bytes, wanted_bytes = self._measured()
+            more_bytes = max(free_bytes - wanted_bytes // 4, 0)
+            self._take_as_scattered(min(self._scattered_bytes + more_bytes, 2 * wanted_bytes))
+
+    def _take_as_scattered(self, size_bytes: int) -> None:
+        self._scattered_bytes = size_bytes
+        self._scattered_until_s = asyncio.get_running_loop().time() + _SCATTERED_S
 
     def missing_bytes(self, margin: float = 0.0) -> int:
         """How much has to be freed for the wanted space plus a share of it, and for who waits."""

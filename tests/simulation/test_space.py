@@ -112,6 +112,7 @@ async def replaced(world, count=1):
 
 
 @pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.slow
 def test_expired_keys_make_way_while_a_node_is_down(level):
     @story(level=level)
     async def _(world):
@@ -332,3 +333,23 @@ def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough
         await until(lambda: space.is_short, within_s=5)
         await until(lambda: not space.is_short, within_s=60, every_s=0.5)
         assert 0 < world.counted()["evicted_keys"] < 100
+
+
+@pytest.mark.parametrize("failing", ["n1", "n2"])
+def test_a_write_that_the_free_space_is_too_scattered_for_is_stored_after_more_eviction(failing):
+    @story()
+    async def _(world):
+        await only(world, "n1", "n2")
+        for number in range(40):
+            await put(world, "n1", key("drawn", number))
+        await asyncio.sleep(3)
+        disk = world.machines[failing].disk
+        store, held_bytes = disk.store, disk.held_bytes
+
+        def store_in_one_piece(batch):
+            is_large = any(len(one.value or b"") > len(BODY) for one in batch)
+            return not (is_large and disk.held_bytes > held_bytes * 3 / 4) and store(batch)
+
+        disk.store = store_in_one_piece
+        await put(world, "n1", key("drawn", "large"))
+        assert world.counted()["commits_failed"]

@@ -18,7 +18,7 @@ RECENT_MIN = 5
 """For so many minutes a failure is mentioned."""
 
 FREE_BYTES_MIN: Final = 16 * 2**20
-"""A disk with less free space counts as full."""
+"""A disk with less free space counts as full, unless that is over a sixteenth of a small store."""
 
 
 class Counts(Struct, frozen=True, kw_only=True):
@@ -121,7 +121,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     @property
     def is_full(self) -> bool:
         """Whether it has too little free space to count on it for writes."""
-        return self.room_bytes < FREE_BYTES_MIN
+        return self.room_bytes < FREE_BYTES_MIN and self.held_bytes >= 15 * self.room_bytes
 
 
 class NodeHealth(Struct, frozen=True, kw_only=True):

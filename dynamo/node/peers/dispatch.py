@@ -106,14 +106,19 @@ class Dispatch:
             self._transfer.send(node, request, timeout_s, on_reply)
             return
         asked = Asked(node, self._loop.time() + timeout_s, partial(on_reply, node))
-        if self._fetcher.is_needed and holds_back(
-            self._fetcher, request, asked, self._answer_own, is_own=True
-        ):
+        if self._space.is_near and waits_for_space(self._space, request, asked, self._fetch_own):
             return
         try:
-            self._answer_own(request, asked)
+            self._fetch_own(request, asked)
         except DynamoError as error:
             self._loop.call_soon(on_reply, node, error)
+
+    def _fetch_own(self, request: Request[Any], asked: Asked) -> None:
+        if not (
+            self._fetcher.is_needed
+            and holds_back(self._fetcher, request, asked, self._answer_own, is_own=True)
+        ):
+            self._answer_own(request, asked)
 
     def _answer_own(self, request: Request[Any], asked: Asked) -> None:
         self._epochs.check(request)

@@ -129,6 +129,8 @@ class Replica(Part):
             return DONE
         if not isinstance(error, StorageError):
             return error
+        if isinstance(error, NoRoom):
+            self.space.did_not_fit()
         failed = self._counters.commits_failed
         self._counters.commits_failed += 1
         if failed % LOG_EVERY == 0:

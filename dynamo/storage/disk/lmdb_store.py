@@ -21,7 +21,7 @@ from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, MARK_TABLE, create_st
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead
 from dynamo.storage.disk.lmdb_room import Room, map_bytes, pages_bytes
 from dynamo.storage.engine import Table
-from dynamo.storage.free_space import WANTED_BYTES_MAX
+from dynamo.storage.free_space import is_near, wanted_of
 from dynamo.storage.records import seal, unseal
 
 Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
@@ -31,9 +31,8 @@ _MARK_KEY: Final = b"mark"
 _GENERATION_BYTES: Final = 8
 _READ_AHEAD_BYTES_MIN: Final = 2**14
 
-_TIGHT_BYTES: Final = 2 * WANTED_BYTES_MAX
 _SHRUNK_BYTES_MAX: Final = 256
-"""With less space than that, a record of up to this size may be the tombstone of a larger one."""
+"""A record of up to this size may be the tombstone of a larger one."""
 
 _T = TypeVar("_T")
 _Cursor: TypeAlias = "lmdb.Cursor[Any]"
@@ -222,7 +221,8 @@ class LmdbStore:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()
             # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
-            is_tight = self.room.data_bytes < _TIGHT_BYTES
+            free_bytes = self.room.data_bytes
+            is_tight = is_near(free_bytes, wanted_of(self.room.used_bytes + free_bytes))
             with self._env.begin(write=True) as writing:
                 for table, rows in changes.items():
                     db, joins_pages = self._tables[table], is_tight and table is Table.OBJECTS

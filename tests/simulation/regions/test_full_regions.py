@@ -23,6 +23,7 @@ def disks(globe, *regions):
     return [one.disk for name in regions for one in globe.worlds[name].machines.values()]
 
 
+@pytest.mark.slow
 def test_two_regions_that_are_full_of_small_expired_keys_collect_them_after_the_heal():
     async def story(globe):
         await globe.link("eu", "us")

@@ -13,6 +13,8 @@ its disk has the state anyway. The price is that this replica is missing from W,
 error about the overload. Nor is a primary replaced that refuses because of the epoch: reads reach
 it, so they would not ask its stand-in.
 
+A node that had no space for a key of a bucket with eviction is asked again: it evicts more first.
+
 If this node is a stand-in itself and has no room for the hint, the next stand-in takes its place
 before anything is sent. If there is none and the other nodes are too few, the write is refused.
 """
@@ -21,9 +23,10 @@ import asyncio
 from collections.abc import Callable, Mapping
 from copy import copy
 
+from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.quorum import WriteQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.tally import Tally, Verdict
@@ -49,6 +52,8 @@ from dynamo.rpc.messages.replicas import ReplicaPut
 CheckRoom = Callable[[NodeId, bytes, bytes], object]
 """Raises `StorageError` if this node cannot keep a hint now. Arguments: primary, encoded key,
 encoded state."""
+
+ASKED_AGAIN_MAX = 4
 
 _NO_SPACE: Mapping[type[StorageError], str] = {
     NoRoom: "no free space on {}: delete keys, or add disk space or nodes",
@@ -109,6 +114,7 @@ class Write:
         self._is_definite = True
         self._bad_request: BadRequest | None = None
         self._is_passed = False
+        self._asked_again = 0
         self.route = route
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
         self._tally = tally_of(route, quorum)
@@ -181,6 +187,11 @@ class Write:
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
         stands_in_for = self._waiting[node]
+        if type(reply) is NoRoom and self._may_ask_again():
+            self._asked_again += 1
+            self._is_definite = False
+            self._ask(node, stands_in_for or NodeId(""))
+            return
         tally = self._tally
         if self._notes is not None:
             self._notes.acknowledged(node, reply)
@@ -208,6 +219,13 @@ class Write:
             # certain that none has stored it.
             elif verdict is Verdict.LOST and (tally.settled or self._bad_request is None):
                 self.done.set_exception(self._lost())
+
+    def _may_ask_again(self) -> bool:
+        env = self._env
+        if self._asked_again == ASKED_AGAIN_MAX or env.loop.time() > self._replaces_until_s:
+            return False
+        properties = env.view.properties.of(decode_key(self._key)[:2])
+        return properties is not None and properties.eviction is not Eviction.NONE
 
     def _begin_anew(self, node: NodeId) -> None:
         """The replicas of the key have changed, so no answer to this write counts any more."""
