@@ -35,6 +35,7 @@ from chaos.experiments.regions import TwoRegions
 from chaos.experiments.removed_node import RemovedNode
 from chaos.experiments.siblings_or_clocks import SiblingsOrClocks
 from chaos.experiments.slow_replica import SlowReplica
+from chaos.experiments.small_disks import SmallDisks
 from chaos.experiments.soak import Soak
 from chaos.experiments.storage import BadDisks, LostMemory, PowerCut, TimedKills
 from chaos.experiments.torn_streams import TornStreams
@@ -80,6 +81,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Leader(),
     TwoRegions(),
     Contention(),
+    SmallDisks(),
     Matrix(),
 )
 
