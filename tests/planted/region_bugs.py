@@ -9,16 +9,16 @@ from dynamo.core.deaths import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.book import Region, Stage
 from dynamo.core.regions.facts import Inner, RegionFacts
-from dynamo.node.regions.comparing import Comparing
 from dynamo.node.regions.marks import Marking
-from dynamo.node.regions.outbox import Outbox
 from dynamo.node.regions.pauses import Pauses
-from dynamo.node.regions.pieces import Transfer
 from dynamo.node.regions.proof import SharedQuestions, SharedRounds
 from dynamo.node.regions.regions import Regions
 from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.sending.comparing import Comparing
+from dynamo.node.regions.sending.outbox import Outbox
+from dynamo.node.regions.sending.pieces import Transfer
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.regions.window import Lane
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
 from dynamo.node.tombstones.watch import Watch

@@ -25,7 +25,7 @@ def regions(seen: Evidence) -> Iterator[Finding]:
     if fenced := sorted({one for vitals in seen.vitals.values() for one in vitals.regions.fenced}):
         said, _, to_do = fenced[0].rpartition(". ")
         wait = "No. Writes to it fail until you decide."
-        yield Finding(Tone.BAD, "A share takes no writes", f"{said}.", wait, f"{to_do}.")
+        yield Finding(Tone.BAD, "Shared data is read-only", f"{said}.", wait, f"{to_do}.")
     reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
     if not reports:
         return

@@ -16,12 +16,12 @@ from dynamo.core.regions.book import RegionId
 from dynamo.core.session_tokens import Mark
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.part import Asked, Handler, Handlers, Part, answered_by
-from dynamo.node.regions.channels import Channels
-from dynamo.node.regions.comparing import LISTED_MAX, owner_of, tree_of
-from dynamo.node.regions.pieces import Assembling
 from dynamo.node.regions.quorums import quorum_digests, quorums_by_partition
 from dynamo.node.regions.receiving import receive
 from dynamo.node.regions.relay import Relay
+from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.comparing import LISTED_MAX, owner_of, tree_of
+from dynamo.node.regions.sending.pieces import Assembling
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.requests.reads.searching import Searching
 from dynamo.node.sync.comparison import NODES_MAX, partitions_of

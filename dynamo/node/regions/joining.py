@@ -2,7 +2,7 @@
 
 joining    It is empty, and takes nothing. A round shows when every node of every region has
            the same terms. From then on no key is collected without asking this region.
-filling    It takes states, until every other region has flushed to it (`flushing.py`).
+filling    It takes states, until every other region has flushed to it (`sending/flushing.py`).
 serving    Clients get 503 before this. A delete with a context from elsewhere could otherwise
            be collected here alone, and its value would arrive afterwards.
 """

@@ -20,7 +20,7 @@ from dynamo.node.calls import call
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Asked, Handlers
 from dynamo.node.peers.links import TLS_S_MAX
-from dynamo.node.regions.window import Lane, Window
+from dynamo.node.regions.sending.window import Lane, Window
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import Instances
@@ -50,7 +50,7 @@ class Contact:
         slot: counts the addresses that were tried.
         problem: why the last ping has failed; "" if it was answered.
         window: limits what is on its way.
-        turns: for the large keys of all shares, by their size (`large_keys.py`).
+        turns: for the large keys of all shares, by their size (`sending/large_keys.py`).
         carried: counts the messages in the window that were answered.
         pings_apart: in a row, to which it has said that it is cut off from its own region.
     """

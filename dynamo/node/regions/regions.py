@@ -22,17 +22,17 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Part
+from dynamo.node.regions.admin.operating import Operating
+from dynamo.node.regions.admin.reporting import Reporting
 from dynamo.node.regions.answers import RegionAnswers
-from dynamo.node.regions.channels import Channels
 from dynamo.node.regions.joining import Joining
 from dynamo.node.regions.marks import Marking
-from dynamo.node.regions.operating import Operating
 from dynamo.node.regions.pauses import Pauses
-from dynamo.node.regions.pieces import Assembling
 from dynamo.node.regions.pinging import PING_S, Heard, Pinging
 from dynamo.node.regions.proof import SharedRounds
 from dynamo.node.regions.relay import Relay
-from dynamo.node.regions.reporting import Reporting
+from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.pieces import Assembling
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.requests.reads.searching import Searching
 from dynamo.node.tasks import Tasks

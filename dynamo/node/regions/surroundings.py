@@ -18,7 +18,7 @@ from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
 from dynamo.node.pacing import Pacer
 from dynamo.node.regions.link import Link
-from dynamo.node.regions.window import Lane
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.stores import Stores
 from dynamo.node.sync.pulling import state_units
 from dynamo.node.tasks import woken

@@ -104,7 +104,7 @@ class Assembled(Reply):
 
 @request(202, fence=Fence.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
 class RegionPiece(Request[Assembled]):
-    """A piece of a large state (`node/regions/pieces.py`). The contact passes it on.
+    """A piece of a large state (`node/regions/sending/pieces.py`). The contact passes it on.
 
     Attributes:
         origin: the share.

@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.book import Stage
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.regions import comparing
+from dynamo.node.regions.sending import comparing
 from dynamo.node.sync.new_replicas import Copying
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 from tests.simulation.support.links import Cut

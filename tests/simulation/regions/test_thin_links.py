@@ -3,9 +3,14 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
-from dynamo.node.regions import pieces
+from dynamo.core.ids import encode_key
+from dynamo.errors import NotReady
+from dynamo.node.regions.sending import pieces
+from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import cart, on_globe, options_of
+from tests.simulation.regions.test_regions import link_of
 from tests.simulation.support.links import Cut
 from tests.simulation.support.world import until
 
@@ -112,5 +117,29 @@ def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(mo
         assert "stragglers_s_max" in slow.problem
         health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
         assert "'large'" not in repr(health)
+
+    on_globe(story, BRIEF)
+
+
+def test_pieces_that_do_not_fit_together_are_refused_and_store_nothing():
+    async def story(globe):
+        await narrowed(globe)
+        us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)
+        [origin] = us1.view.regions.book.shares
+        first = pieces.first_piece(origin, key, b"state", sender=1)
+        link, eu = link_of(globe, "us1"), globe.cards["eu"].identity
+        for why, changed in (
+            ("earlier pieces", {"offset": 2, "data": b"ate"}),
+            ("earlier pieces", {"offset": -1}),
+            ("earlier pieces", {"data": b"state and more"}),
+            ("checksum", {"data": b"other"}),
+            ("too few primaries", {"data": b"state"}),
+            ("1 to", {"size_bytes": 2**40}),
+            ("does not share", {"key": encode_key(RESIDENT[0])}),
+        ):
+            piece = replace(first, **changed)
+            with pytest.raises(NotReady, match=why):
+                await globe.worlds["us"].call("us1", lambda _, it=piece: link.call(eu, it))
+        assert not globe.holders(LARGE)
 
     on_globe(story, BRIEF)

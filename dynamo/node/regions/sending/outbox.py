@@ -15,9 +15,9 @@ from typing import Final
 
 from dynamo.core.regions.book import RegionId
 from dynamo.errors import DynamoError
-from dynamo.node.regions.large_keys import LargeKeys
+from dynamo.node.regions.sending.large_keys import LargeKeys
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.regions.window import Lane
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX

@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator
 from dynamo.core.regions.book import RegionId, Share
 from dynamo.errors import NotReady
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.regions.comparing import Comparing
-from dynamo.node.regions.flushing import Flushing
-from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.sending.comparing import Comparing
+from dynamo.node.regions.sending.flushing import Flushing
+from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses

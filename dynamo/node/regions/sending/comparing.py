@@ -22,9 +22,9 @@ from dynamo.core.regions.book import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import committed
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.regions.outbox import PAGES_MAX, Outbox
+from dynamo.node.regions.sending.outbox import PAGES_MAX, Outbox
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.regions.window import Lane
 from dynamo.node.sync.comparison import NODES_MAX, bits_of
 from dynamo.node.tasks import woken
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees

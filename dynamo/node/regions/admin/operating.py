@@ -24,9 +24,9 @@ from dynamo.core.reports.regions import Regions, of_all
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.regions.channels import Channels
-from dynamo.node.regions.reporting import Reporting
-from dynamo.node.regions.share_changes import POLL_S, ShareChanges
+from dynamo.node.regions.admin.reporting import Reporting
+from dynamo.node.regions.admin.share_changes import POLL_S, ShareChanges
+from dynamo.node.regions.sending.channels import Channels
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
 from dynamo.rpc.regions.wire import RegionWire

@@ -28,8 +28,8 @@ from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.regions.proof import settle_s
 from dynamo.node.regions.quorums import quorum_of, too_few
 from dynamo.node.regions.receiving import receive
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.regions.window import Lane
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
 

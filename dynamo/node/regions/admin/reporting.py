@@ -11,9 +11,9 @@ from dynamo.core.regions.book import RegionId, Share
 from dynamo.core.regions.changes import fixed_in
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, slowest, worst
 from dynamo.node.part import Part
-from dynamo.node.regions.channels import Channels
-from dynamo.node.regions.large_keys import SLOW_S
 from dynamo.node.regions.pinging import Heard
+from dynamo.node.regions.sending.channels import Channels
+from dynamo.node.regions.sending.large_keys import SLOW_S
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.regions.wire import RegionWire
 

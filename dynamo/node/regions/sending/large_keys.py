@@ -17,9 +17,9 @@ from dynamo.core.ids import decode_key
 from dynamo.core.regions.book import RegionId
 from dynamo.core.reports.regions import SlowKey
 from dynamo.errors import DynamoError, PeerLost
-from dynamo.node.regions import pieces
+from dynamo.node.regions.sending import pieces
+from dynamo.node.regions.sending.window import Lane
 from dynamo.node.regions.surroundings import Surroundings
-from dynamo.node.regions.window import Lane
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX

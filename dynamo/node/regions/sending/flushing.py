@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.core.regions.book import RegionId
 from dynamo.errors import DynamoError, NotReady
-from dynamo.node.regions.outbox import Outbox
+from dynamo.node.regions.sending.outbox import Outbox
 from dynamo.node.regions.surroundings import Surroundings
 from dynamo.rpc.messages.regions import ReadPasses
 

@@ -1,0 +1,1 @@
+"""Sends shared keys to other regions: the queue, comparisons, flushes, and large keys."""
