@@ -189,8 +189,13 @@ class RegionAnswers(Part):
         )
 
     async def _trees_of_nodes(self, request: messages.RegionTrees, _asked: Asked) -> DigestsHeld:
-        nodes = map(NodeId, request.node.split("+"))
-        held = await self._around.ask_each({node: replace(request, node=node) for node in nodes})
+        asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
+        try:
+            held = await self._around.ask_each(asked)
+        except NotReady:
+            if len(asked) == 1:
+                raise
+            return DigestsHeld([_DIFFERENT] * len(request.nodes))  # other primaries may be a quorum
         columns = zip(*(one.digests for one in held.values()), strict=False)
         return DigestsHeld([one[0] if len({*one}) == 1 else _DIFFERENT for one in columns])
 

@@ -153,3 +153,14 @@ def test_the_lag_covers_keys_that_found_the_queue_full(monkeypatch):
         assert all(globe.holders(key, ["us"]) for key in keys)
 
     on_globe(story, options_of(10.0, link_queue_keys_max=2))
+
+
+def test_one_replica_that_cannot_compare_does_not_hold_up_the_wait(monkeypatch):
+    async def story(globe):
+        await in_step(globe)
+        trees = globe.worlds["us"].node("us1").stores.trees
+        monkeypatch.setattr(trees, "trees_of", lambda _partition: None)
+        await globe.put("eu1", KEY, "new")
+        await globe.wait("eu", "us", timeout_s=10)
+
+    on_globe(story, CALM)

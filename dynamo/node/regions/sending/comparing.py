@@ -12,7 +12,6 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
-from operator import itemgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
@@ -140,21 +139,24 @@ class Comparing:
         self.begun, losses = self.begun + is_pass, self._outbox.large.losses
         held = sorted(view.ring.served(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
-        # The own ones first: the other replicas do the same, and then little is left to send.
-        stages = [(owned, RegionOwners()), (held if is_pass else [], RegionOwners(self._origin))]
-        is_whole = around.stores.refill.is_over
+        is_refilled = around.stores.refill.is_over
         try:
             await committed(around.stores.trees.barrier)  # the index has only what is durable
-            for partitions, request in filter(itemgetter(0), stages):
-                for partner, those in (await self._by_partner(partitions, request)).items():
-                    is_whole &= await self._compare_with(partner, those)
+            # The own ones first: the other replicas do the same, and then little is left to send.
+            is_whole = await self._compare_all(owned, RegionOwners())
+            if is_pass:
+                is_whole = await self._compare_all(held, RegionOwners(self._origin))
         except DynamoError as error:
             self.problem = str(error)
             return False
-        if is_whole:
+        if is_whole := is_whole and is_refilled:
             self.compared_s, self.problem = began_s, ""
             self._ending = _Ending(around.clock_s(), losses) if is_pass else self._ending
         return is_whole
+
+    async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:
+        partners = await self._by_partner(partitions, request) if partitions else {}
+        return all([await self._compare_with(*one) for one in partners.items()])
 
     async def _by_partner(
         self, partitions: Iterable[int], request: RegionOwners

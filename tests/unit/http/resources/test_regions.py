@@ -1,0 +1,26 @@
+"""The status of regions names a key only to those who may list keys."""
+
+import json
+
+import pytest
+
+from dynamo.core.reports.regions import Regions, RegionStatus, SlowKey
+from dynamo.node.regions.admin.operating import Operating
+from tests.unit.http.test_logins import door
+
+SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1)
+
+
+@pytest.mark.parametrize(
+    ("grants", "shown"),
+    [([], ""), ([("riak_kv.list_keys", "default")], ""), ([("riak_kv.list_keys",)], SLOW.key)],
+)
+async def test_the_name_of_a_slow_key_needs_a_grant_on_any(monkeypatch, grants, shown):
+    async def status(_operating):
+        return Regions(name="eu", regions=[RegionStatus(name="us", state="linked", slow_key=SLOW)])
+
+    monkeypatch.setattr(Operating, "status", status)
+    async with door() as opened:
+        login = await opened.user(("dynamo.observe",), *grants)
+        told = await opened.talk.ask("GET", "/admin/regions", login, b"")
+    assert json.loads(told.body)["regions"][0]["slow_key"]["key"] == shown
