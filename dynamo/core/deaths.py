@@ -36,13 +36,16 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
     return at_ms is not None and at_ms <= max(now_ms, 0)
 
 
-def tombstone_for(state: Siblings) -> bytes:
+def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
     It has the time of the newest of them. So where the newest value is shown, it hides the
     concurrent ones that they hid, and no others. That of a data type has seen all their entries,
     so a concurrent update brings back none, whether they had it or had removed it. It also repeats
     what deletes have ended (`datatypes/deletes.py`).
+
+    If it `wins`, which needs level 4, it also ends the concurrent versions of a data type, unless
+    their key was made anew later. Only so does it hide an older text that it has not seen.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -51,6 +54,7 @@ def tombstone_for(state: Siblings) -> bytes:
     at_ms = max((value.modified_at_ms for value in values), default=0)
     if versions := versions_of(values):
         ended_ms = max(version.ended_ms for version in versions)
+        ended_ms = max(ended_ms, at_ms) if wins else ended_ms
         version = Version(state.seen(), level=4 if ended_ms >= 0 else 2, ended_ms=ended_ms)
         return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

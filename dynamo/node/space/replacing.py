@@ -6,7 +6,7 @@ an ordinary delete with a dot of its own, which every release can merge, repair 
 1. The other primaries that answer tell their clocks, and what this node lacks is fetched. The key
    is judged by the merge, so an extension that any of them has keeps it.
 2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
-   write that it has not seen survives it.
+   write that it has not seen survives it, except to a data type in a bucket with eviction.
 3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
    primaries are sent it, without a quorum and without hints: repair brings it to the rest.
 
@@ -142,7 +142,9 @@ class Replacing:
 
     def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:
         """Give the tombstone its dot. Returns the encoded state."""
-        tombstone = tombstone_for(merged)
+        # A cache may lose a concurrent write, but must not show a stale one.
+        is_cache = self._victims.policy_of(key) is not Eviction.NONE
+        tombstone = tombstone_for(merged, wins=is_cache and self._view.level >= 4)
 
         def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
             return own.write(actor, tombstone, merged.seen(), floor)

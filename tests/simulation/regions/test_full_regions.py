@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, Remove, Touch
+from dynamo.core.datatypes.operations import Add, Remove, SetText, Touch
+from dynamo.core.ids import Bucket
 from dynamo.errors import OutOfSpace
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 from tests.simulation.support.world import until
@@ -88,3 +89,30 @@ def test_a_key_that_one_region_evicts_goes_in_all():
         assert await globe.shown("us1", cart("k")) == set()
 
     on_globe(story, replace(ALONE, cluster=replace(ALONE.cluster, bucket_types=types)))
+
+
+@pytest.mark.parametrize("ttl_ms", [1000, None])
+def test_a_cache_uncovers_no_older_concurrent_value_and_its_key_can_be_made_anew(ttl_ms):
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+        cache, evicts = Bucket(b"redis", b"0"), {"eviction": "allkeys-random"}
+        eu = globe.worlds["eu"]
+        await eu.call("eu1", lambda node: node.bucket_properties.change(cache, evicts))
+        globe.cut("eu", "us")
+        await globe.update("us1", redis("k"), SetText(b"older"))
+        await globe.update("eu1", redis("k"), SetText(LARGE, ttl_ms=ttl_ms))
+        await asyncio.sleep(3)
+        for disk in disks(globe, "eu"):
+            disk.full = True
+        await until(lambda: all(node.stores.deleted.held for node in eu.running()), within_s=20)
+        for disk in disks(globe, "eu"):
+            disk.full = False
+        globe.heal("eu", "us")
+        await asyncio.gather(globe.wait("eu", "us"), globe.wait("us", "eu"))
+        assert [await globe.content(at, redis("k")) for at in ("eu1", "us1")] == [None, None]
+        await globe.update("us1", redis("k"), SetText(b"anew"))
+        await globe.wait("us", "eu")
+        assert (await globe.content("eu1", redis("k"))).value == b"anew"
+
+    on_globe(story, ALONE, excused=FULL)
