@@ -93,7 +93,7 @@ class Assembled(Reply):
 
     Attributes:
         size_bytes: from its start. After the last piece, a write quorum has it.
-        is_taken: another node is sending the key, so the piece was dropped.
+        is_taken: another node is sending the key, or has just sent it; the piece was dropped.
         took_ms: as in `Stored`.
     """
 

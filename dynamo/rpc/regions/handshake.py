@@ -104,7 +104,7 @@ class RegionGreeter:
             )
         if known is None:
             return f"{here} has not added the card of {name}: run `dynamo region add` there"
-        if known.is_removed:
+        if known.state == "removed":
             return _REMOVED.format(here, known.card.name)
         if known.state == "paused":
             return f"{here} has paused {known.card.name}"

@@ -135,6 +135,7 @@ class Assembling(Part):
     def __init__(self, around: Surroundings) -> None:
         self._around = around
         self._incoming: dict[bytes, _Incoming] = {}
+        self._stored_s: dict[bytes, float] = {}  # the last states, by checksum and key
 
     def handlers(self) -> Handlers:
         return {RegionPiece: self._take}
@@ -159,11 +160,15 @@ class Assembling(Part):
         """Free the states of which no piece has come for so long."""
         since_s = self._around.clock_s() - idle_s
         self._incoming = {k: one for k, one in self._incoming.items() if one.heard_s > since_s}
+        lately_s = self._around.clock_s() - self._around.stragglers_s_max
+        self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
     def _take(self, piece: RegionPiece, asked: Asked) -> None:
         around, state = self._around, self._incoming.get(piece.key)
-        is_sent_now = state and around.clock_s() < state.heard_s + around.stragglers_s_max
-        if state and is_sent_now and state.sender != piece.sender:
+        lately_s, name = around.clock_s() - around.stragglers_s_max, piece.checksum + piece.key
+        is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
+        # A node that has compared just before this state was stored must compare again.
+        if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
             asked.respond(Assembled(0, is_taken=True))
             return
         if state is None or (state.checksum, state.size_bytes) != (
@@ -190,6 +195,7 @@ class Assembling(Part):
                 return
             if self._incoming.get(piece.key) is state:
                 del self._incoming[piece.key]
+            self._stored_s[name] = around.clock_s()
             asked.respond(Assembled(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
