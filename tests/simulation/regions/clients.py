@@ -8,7 +8,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Remove, SetText
 from dynamo.core.ids import Key
 from dynamo.core.session_tokens import Session
-from dynamo.errors import BadRequest, DynamoError, RequestError
+from dynamo.errors import BadRequest, DynamoError
 from tests.simulation.regions.globe import cart, redis
 from tests.simulation.support.process import ProcessDied
 
@@ -164,12 +164,6 @@ class Clients:
         except BadRequest:
             if self._claims in ("each", region):
                 raise
-            return
-        except RequestError as error:  # the claim of another region may arrive in the middle
-            rivals = [one for of, one in self._winners if of == key and one not in ("", region)]
-            if not (rivals and "written the key at the same time" in str(error)):
-                raise
-            self.seen["claims that met one of another region"] += 1
             return
         if result.number:
             self._winners[key, region if self._claims == "each" else ""].append(at)
