@@ -11,7 +11,7 @@ import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
-from tests.search import SEARCH
+from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
 
 TESTS = Path(__file__).parent
 
@@ -23,9 +23,6 @@ LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
 
 USUAL_SHARE_OF_SEEDS = 1 / 4
 """Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
-
-GARBAGE_OBJECTS_MIN = 50_000
-"""New objects between two garbage collections. With Python's 700 they take a tenth of a run."""
 
 # How long an example takes says more about the machine than about the code.
 _COMMON = settings(deadline=None, print_blob=True)

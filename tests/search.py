@@ -5,6 +5,9 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
+GARBAGE_OBJECTS_MIN = 50_000
+"""New objects between two garbage collections. With Python's 700 they take a tenth of a run."""
+
 
 @dataclass
 class Search:

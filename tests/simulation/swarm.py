@@ -11,20 +11,30 @@ What a seed draws is in `plans`, what then happens and is judged in `trial`.
     python -m tests.simulation.swarm --seed N                          digest of the trace of one
     python -m tests.simulation.swarm --seed N --trace                  all of it, bytes included
 
-With --regions, a seed draws several clusters that are linked (`regions/trial.py`).
+With --regions, a seed draws several clusters that are linked (`regions/trial.py`). Every second of
+those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
 """
 
 import argparse
+import gc
 import math
 import sys
 import time
 from collections import Counter
 from dataclasses import dataclass, field
-from types import ModuleType
 
+from tests.search import GARBAGE_OBJECTS_MIN
+from tests.simulation.outages import trial as of_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.trial import Result
+
+
+def run(seed: int, *, regions: bool = False, keep_all: bool = False) -> Result:
+    """Everything of one seed, in the kind of world that it stands for."""
+    if seed % 2 == 1 if regions else seed % 4 == 3:
+        return of_outages.run(seed, regions=regions, keep_all=keep_all)
+    return (of_regions if regions else of_cluster).run(seed, keep_all=keep_all)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,7 +43,7 @@ class Campaign:
 
     Attributes:
         first_seed: of them; they are consecutive.
-        trial: has `run` for one seed, and `REPLAY`.
+        regions: whether they draw linked clusters.
         seeds: how many.
         cpu_s: what they took.
         virtual_s: how long their worlds lasted.
@@ -43,7 +53,7 @@ class Campaign:
     """
 
     first_seed: int
-    trial: ModuleType = of_cluster
+    regions: bool = False
     seeds: int = 0
     cpu_s: float = 0.0
     virtual_s: float = 0.0
@@ -58,10 +68,10 @@ class Campaign:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
-                result = self.trial.run(seed)
+                result = run(seed, regions=self.regions)
             except Exception as error:
                 notes = getattr(error, "__notes__", [])[0 if trace else -1 :]
-                replay = f"replay: {self.trial.REPLAY.format(seed=seed)}"
+                replay = f"replay: {of_outages.replay_of(seed, regions=self.regions)}"
                 self.failures.append("\n".join([f"{error!r}", *notes, replay]))
             else:
                 self._add(result, trace=trace)
@@ -95,12 +105,12 @@ def main() -> None:
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
     asked = parser.parse_args()
-    trial = of_regions if asked.regions else of_cluster
+    gc.set_threshold(GARBAGE_OBJECTS_MIN)
     if asked.seed is not None:
-        result = trial.run(asked.seed, keep_all=asked.trace)
+        result = run(asked.seed, regions=asked.regions, keep_all=asked.trace)
         sys.stdout.write((result.trace if asked.trace else result.digest) + "\n")
-        return
-    campaign = Campaign(first_seed=asked.first_seed, trial=trial)
+        sys.exit(str(result) if result.violations else 0)
+    campaign = Campaign(first_seed=asked.first_seed, regions=asked.regions)
     cpu_s = math.inf if asked.seeds else asked.seconds
     campaign.run(cpu_s, trace=asked.trace, seeds_max=asked.seeds or math.inf)
     for failure in campaign.failures:

@@ -108,8 +108,9 @@ def test_the_rules_hold_in_every_kind_of_trouble():
 
 @pytest.mark.thorough
 @pytest.mark.timeout(10 * FRESH_CPU_S)
-def test_the_rules_hold_for_fresh_seeds(capsys):
-    campaign = Campaign(first_seed=SEARCH.seed)
+@pytest.mark.parametrize("regions", [False, True], ids=["cluster", "regions"])
+def test_the_rules_hold_for_fresh_seeds(capsys, regions):
+    campaign = Campaign(first_seed=SEARCH.seed, regions=regions)
     campaign.run(FRESH_CPU_S, trace=True)
     with capsys.disabled():
         sys.stdout.write(f"\n{campaign}\n")
@@ -129,7 +130,9 @@ def digest_of(seed: int, *, hash_seed: int) -> str:
 
 @pytest.mark.slow
 def test_the_seed_decides_the_trace_whatever_python_hashes():
-    assert digest_of(3, hash_seed=1) == digest_of(3, hash_seed=2) != digest_of(8, hash_seed=1)
+    of_outages, of_troubles = ({digest_of(seed, hash_seed=n) for n in (1, 2)} for seed in (3, 0))
+    assert len(of_outages) == len(of_troubles) == 1
+    assert of_outages != of_troubles
 
 
 def test_what_a_seed_draws_can_be_had() -> None:

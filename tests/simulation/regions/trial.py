@@ -272,8 +272,8 @@ def run(seed, *, keep_all=False):
 
     async def story(globe):
         broken, seen, troubles = await _trial(globe, rng)
-        return RegionsResult(
-            seed=seed,
+        return Result(
+            replay=REPLAY.format(seed=seed),
             violations=broken,
             digest=globe.trace.digest(),
             trace=str(globe.trace),
@@ -284,8 +284,3 @@ def run(seed, *, keep_all=False):
         )
 
     return on_globe(story, replace(options, keep_all=keep_all), seed=seed)
-
-
-class RegionsResult(Result):
-    def __str__(self):
-        return "\n".join([*self.violations, f"replay: {REPLAY.format(seed=self.seed)}"])

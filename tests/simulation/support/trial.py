@@ -78,7 +78,7 @@ class Result:
     """What came of a seed.
 
     Attributes:
-        seed: which.
+        replay: the command that runs it again.
         violations: rules that were broken.
         digest: of the trace.
         trace: as text.
@@ -88,7 +88,7 @@ class Result:
         virtual_s: how long it took, on the virtual clock.
     """
 
-    seed: int
+    replay: str
     violations: list[Violation]
     digest: str
     trace: str
@@ -99,7 +99,7 @@ class Result:
 
     def __str__(self) -> str:
         broken = "\n".join(map(str, self.violations))
-        return f"{broken}\nreplay: {REPLAY.format(seed=self.seed)}"
+        return f"{broken}\nreplay: {self.replay}"
 
 
 def run(seed: int, *, keep_all: bool = False) -> Result:
@@ -185,7 +185,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     for violation in violations:
         world.trace.note(str(violation))
     return Result(
-        seed=seed,
+        replay=REPLAY.format(seed=seed),
         violations=violations,
         digest=world.trace.digest(),
         trace=str(world.trace),
