@@ -22,7 +22,7 @@ local function command(...)
     size = size + #word
   end
   box.require_size(size)
-  return box.python("call", unpack(words))
+  return box.python("call", words) -- as arguments, 8,000 would leave lupa no stack
 end
 
 local function tagged(tag, ...)

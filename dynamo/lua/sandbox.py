@@ -164,9 +164,10 @@ class Sandbox:
         self._compile, self._run = sandbox(self._answer, chunks, *limits)
         self._compiled.clear()
 
-    def _answer(self, question: bytes, *words: bytes) -> tuple[object, bytes | None]:
+    def _answer(self, question: bytes, given: Any = None) -> tuple[object, bytes | None]:  # noqa: ANN401
         """A value for the script, and a reason to end the script.
 
+        `given` is the table of a command's words, or the text to hash.
         It raises nothing, since the script would get the exception as an object of Python.
         """
         self._given_bytes = 0
@@ -175,7 +176,7 @@ class Sandbox:
             left_s = self._left_s()
             if question == b"left_s":
                 return left_s, None
-            reply = self._call(words) if question == b"call" else sha_of(words[0])
+            reply = self._call((*given.values(),)) if question == b"call" else sha_of(given)
             return self._converted(reply), None
         except Failure as failure:
             return None, _bytes(failure)

@@ -120,6 +120,13 @@ def test_a_script_is_told_the_version_of_redis_that_a_client_is_told():
     assert REDIS_VERSION.encode() in run("return redis.REDIS_VERSION")
 
 
+@pytest.mark.parametrize("count", [7990, 7995, 7997])
+def test_a_command_has_as_many_words_as_unpack_gives(count):
+    source = f"local t = {{}} for i = 1, {count} do t[i] = i end return redis.call(unpack(t))"
+    words = tuple(b"%d" % number for number in range(1, count + 1))
+    assert run(source, call=lambda given: int(given == words)) == b":1\r\n"
+
+
 def test_a_reply_that_is_too_large_for_a_script_ends_it():
     assert f"has {BYTES_MAX} bytes" in run("pcall(redis.call, 1)", lambda _: [b"x" * 2**20] * 5)
 
