@@ -21,6 +21,7 @@ from dynamo.commands.transfer.from_redis.url import parse_url
         ("redis://old?ssl=True&db=3&username=u&password=p@q", "old:6379", 3, ("u", "p@q"), True),
         ("unix:///run/redis@6379/s?db=1", "/run/redis@6379/s", 1, ("", ""), False),
         ("redis+socket://:p@/run/s?virtual_host=4", "/run/s", 4, ("", "p"), False),
+        ("redis://my_cache-1.bücher.", "my_cache-1.bücher.:6379", None, ("", ""), False),
         ("sentinel://old/1#shop", "old:26379", 1, ("", ""), False),
     ],
 )
@@ -60,6 +61,13 @@ def test_an_option_without_effect_is_named():
         ("redis://:secret", "URL"),
         ("http://:secret@old:80", "URL"),
         ("old:6380,password=secret,ssl=True", "URL"),
+        ("redis://old,password=secret,ssl=True", "URL"),
+        ("redis://old&password=secret", "URL"),
+        ("redis://old -a secret", "URL"),
+        ("redis://user%3Asecret%40old", "URL"),
+        ("unix:///run/s&password=secret", "URL"),
+        ("redis://old?password:secret", "password"),
+        ("redis://old?password%3Dsecret", "password"),
     ],
 )
 def test_a_mistake_is_named_without_any_value(text, named):

@@ -31,6 +31,10 @@ _USAGE: Final = (
 )
 _TIMEOUT_S_MAX: Final = 86_400
 
+# Messages show the address, so it must not take in an option or a login that is misplaced.
+_HOST: Final = re.compile(r"[\w.-]+|[0-9a-f:.]+(%[\w.-]+)?", re.IGNORECASE)
+_OPTION_IN_PATH: Final = re.compile(r"[&,;\s]\w+=")
+
 
 class Login(NamedTuple):
     """The arguments of AUTH. Both are empty for no login."""
@@ -200,12 +204,12 @@ def _parts(scheme: str, front: str) -> tuple[str, Address | str, list[tuple[str,
     """The login, the address, and the options that the path and the fragment stand for."""
     if scheme in _SOCKET_SCHEMES:
         login, at, path = ("", "", front) if front.startswith("/") else front.rpartition("@/")
-        if not (at or path.startswith("/")):
+        if not (at or path.startswith("/")) or _OPTION_IN_PATH.search(path):
             raise ValueError
         return login, unquote(f"/{path}" if at else path), []
     login, _, place = front.rpartition("@")
     parts = urlsplit(f"//{place}")
-    if not parts.hostname:
+    if not (parts.hostname and _HOST.fullmatch(unquote(parts.hostname))):
         raise ValueError
     address = Address(unquote(parts.hostname), parts.port or _PORTS[scheme])
     if ((database := parts.path.strip("/")) and not database.isdecimal()) or scheme not in _PORTS:
@@ -221,7 +225,8 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
         if _OF_APPLICATIONS.fullmatch(name):
             warnings.append(f"the option {name} is for applications, and has no effect here")
         elif name not in _OPTIONS:
-            which = "an option after the password" if follows_password else repr(name[:40])
+            shown = re.sub(r"(?s)([^\w-]).+", r"\1...", name[:40])  # a value may follow
+            which = "an option after the password" if follows_password else repr(shown)
             raise click.UsageError(
                 f"--from does not know {which}: remove it from the URL"
                 + ", or write an & in the password as %26" * follows_password
