@@ -5,6 +5,7 @@ import tempfile
 from datetime import UTC, datetime
 
 import pytest
+import redis
 from redis.crc import key_slot
 
 from chaos.host.ports import free_ports
@@ -68,6 +69,20 @@ async def test_a_cluster_that_cannot_be_read_whole_is_refused(at):
     assert await at.new.ask("DBSIZE") == sum(key_slot(key) < 2 * 5462 for key in KEYS)
 
 
+async def test_a_cluster_that_is_down_is_read_after_the_step_that_the_error_names(at):
+    first, second, third, _ = await at.cluster(KEYS)
+    await third.ask("SHUTDOWN", "NOSAVE")
+    for node in (first, second):
+        await node.ask("CONFIG", "SET", "cluster-node-timeout", 500)
+    for node in (first, second):
+        await until(node, ["CLUSTER", "INFO"], b"cluster_state:fail")
+    done = await at.imports(first, "--allow-incomplete")
+    assert (done.exit_code, "cluster-allow-reads-when-down" in done.stderr) == (1, True)
+    for node in (first, second):
+        await node.ask("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
+    assert (await at.imports(first, "--allow-incomplete")).exit_code == 0
+
+
 async def test_a_node_that_has_joined_no_cluster_is_refused(at):
     lone = await at.redis("--cluster-enabled", "yes", "--cluster-port", *free_ports(1))
     assert await is_refused(at, lone, "16,384 hash slots")
@@ -120,6 +135,17 @@ async def test_a_restart_during_the_import_is_noticed(at, old):
 
     done = await at.imports(await at.unlike(old, answer))
     assert (done.exit_code, "restart" in done.stderr) == (1, True)
+
+
+async def test_a_database_that_gets_its_first_key_during_the_import_is_noticed(at, old):
+    with redis.Redis("127.0.0.1", old.port, db=5) as writer:
+
+        def answer(name, *_):
+            if name == b"GET":
+                writer.set("late", 1)
+
+        done = await at.imports(await at.unlike(old, answer))
+    assert (done.exit_code, "database 5" in done.stderr) == (1, True), done.output
 
 
 @pytest.mark.parametrize("select", ["OK", Error("ERR only one"), Error("unsupported command")])

@@ -292,3 +292,8 @@ def import_from(
                 "Redis had a restart, a failover or a resharding meanwhile, so keys may be missing."
                 " Import again with --replace."
             )
+        if missed := source.sizes(url.database).keys() - sizes.keys():
+            raise click.ClickException(
+                f"Redis is still in use: database {min(missed)} got its first keys meanwhile, and"
+                " was not imported. Stop its writers and import again with --replace."
+            )

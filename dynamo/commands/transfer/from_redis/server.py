@@ -21,6 +21,10 @@ Command = tuple[object, ...]
 
 _OPTIONS: Final = {"socket_timeout": 30.0, "socket_connect_timeout": 5.0}
 _RETRY: Final = Retry(ConstantBackoff(0.5), 2)
+_READS_WHEN_DOWN: Final = (
+    "To read a Redis Cluster that is down, send `CONFIG SET cluster-allow-reads-when-down yes` to"
+    " each master that is left."
+)
 
 
 class SourceError(DynamoError):
@@ -130,6 +134,8 @@ class Server:
                     cause = f"it refuses {command[0]}: {self._reply_of(error)}"
                     refusal = CommandRefused(str(self.error(cause)))
                     refusal.code = error.status_code
+                    if refusal.code == "CLUSTERDOWN":
+                        refusal.add_note(_READS_WHEN_DOWN)
         if refusal is not None:
             raise refusal
         return replies
