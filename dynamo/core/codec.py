@@ -51,6 +51,8 @@ CONTEXT_ACTORS_MAX = 4096
 STATE_ENTRIES_MAX = 2**21
 """The most actors and values of a state together: twice the highest `siblings_max`."""
 
+_STATE_OF_LEVEL_4: Final = 0x95  # begins it (`datatypes/versions.py`)
+
 UNDECIDED: Final = -1
 """From `written_death_ms`: siblings may change each other's expiry, so they must be decoded."""
 
@@ -259,7 +261,7 @@ def written_death_ms(encoded: bytes) -> int | None:
     stored state comes by here, so only heads of level 2 are decoded. Never raises.
     """
     end = len(encoded)
-    latest_ms, is_lasting, is_typed = 0, False, False
+    latest_ms, is_lasting, is_typed, count, may_end = 0, False, False, 0, False
     try:
         at: int = _U32_BYTES + _length_at(encoded)[0]
         while True:
@@ -272,19 +274,22 @@ def written_death_ms(encoded: bytes) -> int | None:
                 )
                 if deleted and kind == TOUCH_TYPE:
                     return UNDECIDED
+                may_end |= state_bytes > 0 and encoded[at + 8 + head] == _STATE_OF_LEVEL_4
                 if not deleted and at_ms is None:
                     is_lasting = True
                 elif not deleted and at_ms is not None:
                     latest_ms, is_typed = max(at_ms, latest_ms, 1), is_typed or state_bytes > 0
             elif encoded[at + 7 + head] != _TRUE:
                 is_lasting = True
-            at += _U32_BYTES + size
+            at, count = at + _U32_BYTES + size, count + 1
             if at >= end:
                 break
     except (struct.error, IndexError, CodecError):
         return None
     if at != end:
         return None
+    if may_end and count > 1 and (is_lasting or latest_ms):  # one may have ended the others
+        return UNDECIDED
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
 
 

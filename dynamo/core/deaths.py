@@ -1,8 +1,9 @@
 """From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
 
 from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, written_death_ms
+from dynamo.core.datatypes import deletes
 from dynamo.core.datatypes.join import lives_of, values_of, versions_of
-from dynamo.core.datatypes.versions import Version, level_of, to_value
+from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value
@@ -20,8 +21,9 @@ def death_ms(encoded: bytes) -> int | None:
     try:
         values = values_of(decode_siblings(encoded))
         instants = [value.expires_at_ms for value in values if not value.deleted]
-        if None in instants and any(level_of(value) >= 3 for value in values):
-            # A sibling without an expiry may have no say in that of its key.
+        may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
+        if may_have_no_say or (instants and any(map(ended_by, values))):
+            # A sibling without an expiry may have no say in that of its key, or have been ended.
             instants = [life.expires_at_ms for life in lives_of(versions_of(values), NEVER_MS)]
             plain = [one for one in values if not (one.datatype_state or one.deleted)]
             instants += [1, *(value.expires_at_ms for value in plain)]
@@ -34,6 +36,20 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
     """Whether there are siblings, and each is a tombstone or has expired."""
     at_ms = death_ms(encoded)
     return at_ms is not None and at_ms <= max(now_ms, 0)
+
+
+def is_collectable(encoded: bytes, now_ms: int) -> bool:
+    """Whether a key is dead, and no key that is made now would be ended by what is left of it."""
+    return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
+
+
+def ends_until_ms(encoded: bytes) -> int:
+    """Up to when a state ends the origins that it has not seen (`datatypes/deletes.py`); or -1."""
+    try:
+        ended = filter(None, map(ended_by, values_of(decode_siblings(encoded))))
+        return max((one.at_ms for one in ended), default=-1)
+    except CodecError:
+        return -1
 
 
 def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
@@ -53,8 +69,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     values = values_of(state)
     at_ms = max((value.modified_at_ms for value in values), default=0)
     if versions := versions_of(values):
-        ended_ms = max(version.ended_ms for version in versions)
-        ended_ms = max(ended_ms, at_ms) if wins else ended_ms
-        version = Version(state.seen(), level=4 if ended_ms >= 0 else 2, ended_ms=ended_ms)
+        ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
+        version = Version(state.seen(), level=4 if ended else 2, ended=ended)
         return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

@@ -184,13 +184,9 @@ def a_save_is_a_new_session() -> Iterator[None]:
     """Each update gets an origin of its own."""
 
     def wrong(right):
-        def origins(versions, moment, **facts):
-            _, ended_ms = right(versions, moment, **facts)
-            return (max(moment.now_ms, ended_ms + 1),) * 2, ended_ms
+        return lambda *arguments, is_new: right(*arguments, is_new=True)
 
-        return origins
-
-    with replaced(deletes, "origins_and_end_ms", wrong):
+    with replaced(deletes, "origins_after", wrong):
         yield
 
 

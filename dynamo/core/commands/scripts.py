@@ -4,7 +4,7 @@ Nothing declares what a script is for, so its promise follows from the operation
 
 1. Its first operation depends on nothing in the key. It is what it would be as a command.
 2. Increments and expiries commute. As long as it has made no others, it is a counter's update. If
-   it began with an increment, it may also read, which tells it no more than that increment did.
+   it began with an increment, it may also read the TTL or a string, which tells it nothing new.
 3. Any other change may depend on what it has read, so the script has *decided*. That update has
    one winner, as SET NX has, and its texts are claims. So those of a loser replace no winner's.
 4. Of rival claims that are all pending, any may be about to win, whichever is shown. A script that
@@ -59,6 +59,7 @@ _CONTESTED: Final = (
     "TRYAGAIN the script had no effect: two nodes have written its key at the same time, and it is"
     " not known yet whether one has won"
 )
+_OF_A_COUNTER: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiretime"})
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
 
 Call: TypeAlias = Callable[[Words], Reply]
@@ -144,7 +145,7 @@ class _Caller:
             raise
         except Failure as failure:
             return failure.with_traceback(None)
-        return plan.render([self._apply(operation) for _, operation in plan.steps])
+        return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
 
     def _require_grants(self, row: Row[Caller], words: Words) -> None:
         for permission in row.needs_for(words):
@@ -156,11 +157,11 @@ class _Caller:
                     f" does not have '{permission}' on this database"
                 )
 
-    def _apply(self, operation: Operation) -> Outcome:
+    def _apply(self, operation: Operation, command: str) -> Outcome:
         draft = self._draft
         if not draft.claims_texts:  # its first operation
             self._may_read = _commutes(operation) and type(operation) is not Touch
-        self._only_counts &= _commutes(operation) or (self._may_read and type(operation) is Look)
+        self._only_counts &= _commutes(operation) or (self._may_read and command in _OF_A_COUNTER)
         may_decide = draft.claims_texts and not self._only_counts
         outcome: Outcome = Seen(draft.content, draft.moment.now_ms)
         if type(operation) is not Look:

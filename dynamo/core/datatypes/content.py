@@ -181,6 +181,11 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         """Of several texts, the join puts first the one that is shown."""
         return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
 
+    @property
+    def dots(self) -> set[tuple[Actor, int]]:
+        """Those of all entries, at any depth."""
+        return {(one.actor, one.counter) for node in (self, *self.below()) for one in node.entries}
+
     def below(self) -> Iterator["Node"]:
         """All members and fields, at any depth."""
         for child in self.children.values():

@@ -15,8 +15,8 @@ After the heal these are five lives. A read at 9 adds up the last two (`overlay.
 3. Lives that began independently stay apart, and each ends at its own instant. So an update extends
    only what it has seen.
 4. A life without a say takes the expiry of one that it overlaps, as if its updates had come first;
-   a later expiry only if its text is the one that is shown. But if it was updated after that life
-   had ended, it goes on with the entries that the ended one lacks.
+   a later expiry only if that life has its entries, or if its text is the one that is shown. But if
+   it was updated after that life had ended, it goes on with the entries that the ended one lacks.
 5. Of lives that overlap, the newest kind and the newest text hide the others for good, so no expiry
    uncovers them. A string whose text is hidden ends with the one that is shown, at the latest.
 
@@ -28,6 +28,7 @@ import enum
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 
 from msgspec.structs import replace
 
@@ -37,7 +38,7 @@ from dynamo.core.datatypes.trees import (
     Trees,
     hides,
     is_pending,
-    share_an_entry,
+    shown_texts,
     without,
     without_hidden,
 )
@@ -75,13 +76,15 @@ class Lives:
     """The lives of concurrent versions. A life is named by its index."""
 
     def __init__(self, versions: Sequence[Version]) -> None:
-        versions = resets.rebased(versions)
+        # In an order of their own, which decides ties.
+        versions = sorted(resets.rebased(versions), key=lambda one: sorted(one.seen.items()))
         owned = [(life, at) for at, version in enumerate(versions) for life in version.lives]
         self._lives = [life for life, _ in owned]
         self._versions = [versions[at] for _, at in owned]
         # A version does not remove a run for which it has a reset.
         trees = [(life.root, at) for life, at in owned]
         trees += [(resets.tree_of(one.resets), at) for at, one in enumerate(versions) if one.resets]
+        self._dots = cache(partial(_dots_of, self._lives))
         seen = [version.seen for version in versions]
         self._trees = Trees(seen, [at for _, at in trees], [root for root, _ in trees])
 
@@ -96,10 +99,18 @@ class Lives:
                 updated_ms = max(map(self._updated_ms, group.members))
                 found.append((replace(group.life, root=root), updated_ms))
         lives = [replace(life) for life, _ in found]
-        for (one, updated_ms), life in zip(found, lives, strict=True):
-            for other, _ in found:
-                if other is not one and _overlap(one, other) and updated_ms < other.end_ms:
-                    _hide(life, one, other)
+        texts = cache(lambda at: shown_texts(found[at][0].root))
+        for at, (one, updated_ms) in enumerate(found):
+            hiding = [
+                place
+                for place, (other, _) in enumerate(found)
+                if place != at and _overlap(one, other) and updated_ms < other.end_ms
+            ]
+            for place in hiding:
+                _hide(lives[at], one, found[place][0])
+            alike = [place for place in hiding if found[place][0].kind is one.kind]
+            if alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP):
+                lives[at].root = without_hidden(lives[at].root, texts(at), map(texts, alike))
         return sorted((life for life in lives if life.root.exists), key=_order)
 
     def as_at_level_2(self, now_ms: int) -> Content | None:
@@ -144,12 +155,18 @@ class Lives:
             return False
         if any(_is_copy(life, self._lives[member]) for member in group.members):
             return True
-        # A claim that may have lost passes its expiry on to no value that is shown.
-        if say is _Say.NAMED or (hides(life.root, first.root) and _is_pending_expiry(first)):
+        if say is _Say.NAMED:
             return False
-        is_no_extension = first.end_ms <= life.end_ms or hides(life.root, first.root)
-        return life.created_at_ms == first.created_at_ms or (
-            is_no_extension and _overlap(life, first)
+        # A claim that may have lost passes its expiry on to no value that is shown.
+        if hides(life.root, first.root) and _is_pending_expiry(first):
+            return False
+        if life.created_at_ms == first.created_at_ms:
+            return True
+        # An update that names an expiry makes one life of all that it shows.
+        return _overlap(life, first) and (
+            first.end_ms <= life.end_ms
+            or hides(life.root, first.root)
+            or not self._dots(at).isdisjoint(self._dots(group.members[0]))
         )
 
     def _say(self, at: int) -> _Say:
@@ -169,13 +186,14 @@ class Lives:
 
 def _is_copy(one: Content, other: Content) -> bool:
     """Whether two versions have the same life. Two assignments are two, also if made at once."""
-    ours, theirs = _texts(one), _texts(other)
-    if ours and theirs and ours.keys().isdisjoint(theirs):
+    if one.created_at_ms != other.created_at_ms:
         return False
-    if one.created_at_ms == other.created_at_ms:
-        return True
-    # An update that names an expiry makes one life of all that it shows.
-    return _overlap(one, other) and share_an_entry(one.root, other.root)
+    ours, theirs = _texts(one), _texts(other)
+    return not (ours and theirs and ours.keys().isdisjoint(theirs))
+
+
+def _dots_of(lives: Sequence[Content], at: int) -> set[tuple[Actor, int]]:
+    return lives[at].root.dots
 
 
 def _is_pending_expiry(life: Content) -> bool:
@@ -201,12 +219,10 @@ def _distance(life: Content, home: _Group) -> tuple[int, bool, bool, float]:
 
 
 def _hide(life: Content, whole: Content, other: Content) -> None:
-    """Rule 5: take from a life what another one hides. `whole` is the life before any of that."""
+    """Rule 5 for a life as a whole. `whole` is the life before anything was hidden."""
     if whole.kind is not other.kind:
         life.root = Node() if _rank(whole) < _rank(other) else life.root
-        return
-    life.root = without_hidden(life.root, other.root)
-    if hides(other.root, whole.root) and other.end_ms < life.end_ms:
+    elif hides(other.root, whole.root) and other.end_ms < life.end_ms:
         life.expires_at_ms = other.expires_at_ms
 
 

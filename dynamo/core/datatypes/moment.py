@@ -18,6 +18,7 @@ class Moment(NamedTuple):
             all acknowledged ones, since the records of level 4 would tell it nothing.
         deletes_win: a delete also ends the concurrent updates of what it deletes (`deletes.py`).
         is_remote: whether an actor is of another region, whose claims are no rivals.
+        is_space_short: a delete must free space, so it records no reset (`resets.py`).
     """
 
     now_ms: int
@@ -26,3 +27,4 @@ class Moment(NamedTuple):
     level: int
     deletes_win: bool = False
     is_remote: Callable[[Actor], bool] = lambda _actor: False
+    is_space_short: bool = False

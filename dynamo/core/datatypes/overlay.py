@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from dynamo.core.datatypes.content import Content, Node
 from dynamo.core.datatypes.trees import overlaid, without
 from dynamo.core.datatypes.versions import pack, unpack_content
-from dynamo.core.ids import Actor
 
 SKEW_MS: Final = 1000
 """A life that begins up to so far ahead shows that this node is behind, so the one before has
@@ -39,10 +38,10 @@ def as_one(shown: Sequence[Content]) -> Content | None:
 
 
 class Overlay:
-    """The lives that an update finds.
+    """Several lives that an update finds shown.
 
     Attributes:
-        content: those that are shown, as one; the update changes it in place.
+        content: all of them as one; the update changes it in place.
         ending: the dots of those entries that end before `content` does.
     """
 
@@ -53,12 +52,7 @@ class Overlay:
         ]
         self.content = as_one(shown)
         self._named_by = self.content and self.content.named_by
-        self.ending: set[tuple[Actor, int]] = {
-            (entry.actor, entry.counter)
-            for life in self._shorter
-            for node in (life.root, *life.root.below())
-            for entry in node.entries
-        }
+        self.ending = {dot for life in self._shorter for dot in life.root.dots}
 
     def apart(self, content: Content | None, lives_max: int) -> list[Content]:
         """The lives that an update has left, if it ended with this content.

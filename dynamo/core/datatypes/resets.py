@@ -13,7 +13,7 @@ join first brings all versions to the latest reset of each run.
 A run that is left with no changes is *spent*. A version that forgets its reset removes it whole,
 with all later increments, as it does below level 4. That loses nothing once its actor has seen the
 reset, so an actor forgets the resets of its own spent runs. Those of an actor that never writes
-again are forgotten a day after they are settled.
+again are forgotten a day after they are settled, and all of them while space is short.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Node, Run, exact_parts
+from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Kind, Node, Run, exact_parts
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.trees import has_removed
 from dynamo.core.datatypes.versions import Reset, Version
@@ -31,17 +31,17 @@ from dynamo.core.siblings import Context
 KEPT_MS: Final = 86_400_000
 """Allows for a link that works in only one direction."""
 
-SPENT_MAX: Final = 10_000
-"""Resets of spent runs in one version. The oldest are forgotten first."""
-
 AnyRun: TypeAlias = Run | FloatRun
 RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
 """The path of a run's node, its dot, and its type."""
 
+_RUNS: Final = Run, FloatRun
+
 
 def runs_in(lives: Iterable[Content]) -> dict[RunId, AnyRun]:
     """All runs of some lives."""
-    return {_id(path, run): run for life in lives for path, run in _runs(life.root, ())}
+    roots = [life.root for life in lives if life.kind not in (Kind.SET, Kind.GSET)]
+    return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
 def latest(versions: Iterable[Version]) -> dict[RunId, Reset]:
@@ -110,8 +110,11 @@ class Resetting:
             if name in complete and name not in going_on and reset.run.actor != actor
             if not is_old(reset, moment.settled_ms)
         ]
-        spent.sort(key=lambda reset: reset.at_ms)
-        return [reset for name, reset in resets.items() if name in going_on], spent[-SPENT_MAX:]
+        now_ms = moment.now_ms  # a reset ages only while its run is spent
+        needed = [
+            replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
+        ]
+        return needed, [] if moment.is_space_short else spent
 
 
 def is_old(reset: Reset, settled_ms: int) -> bool:
@@ -137,10 +140,11 @@ def _id(path: tuple[bytes, ...], run: AnyRun) -> RunId:
 
 def _runs(node: Node, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[bytes, ...], AnyRun]]:
     for entry in node.entries:
-        if isinstance(entry, Run | FloatRun):
+        if isinstance(entry, _RUNS):
             yield path, entry
     for name, child in node.children.items():
-        yield from _runs(child, (*path, name))
+        if child.children or len(child.entries) != 1 or isinstance(child.entries[0], _RUNS):
+            yield from _runs(child, (*path, name))
 
 
 def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:

@@ -5,7 +5,7 @@ This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free r
 knows nothing of time; `lives.py` says which trees are joined.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, TypeGuard
 
 from dynamo.core.datatypes import hyperloglog
@@ -13,6 +13,8 @@ from dynamo.core.datatypes.content import Claim, Entry, FloatRun, Naming, Node, 
 from dynamo.core.siblings import Context
 
 _NOTHING = Node()
+
+_Path = tuple[bytes, ...]
 
 
 class Joined(NamedTuple):
@@ -55,6 +57,8 @@ class Trees:
         What only `hidden` trees have is left out, but only after the choice among texts. So a text
         that is left out uncovers no older one.
         """
+        if len(self._seen) == len(chosen) == 1 and not hidden:  # its writer has joined it
+            return Joined(self._roots[chosen[0]], {*chosen})
         holders: set[int] = set()
         is_of_all = len({self._owners[tree] for tree in chosen}) == len(self._seen)
 
@@ -62,30 +66,41 @@ class Trees:
             holders.update(trees)
             return not hidden or any(tree not in hidden for tree in trees)
 
-        def joined(nodes: list[Node]) -> Node:
-            own = [nodes[tree] for tree in chosen]
-            is_same = is_of_all and own.count(own[0]) == len(own)  # most members of a large set
-            if is_same and nodes.count(own[0]) + nodes.count(_NOTHING) >= len(nodes):
+        def joined(nodes: dict[int, Node]) -> Node:
+            """`nodes` has those of the trees that have one at this path."""
+            own = [nodes[tree] for tree in chosen if tree in nodes]
+            is_same = is_of_all and len(own) == len(chosen) == len(nodes)
+            if is_same and own.count(own[0]) == len(own):  # most members of a large set
                 return own[0] if is_shown(chosen) else _NOTHING
             children = {}
             for name in dict.fromkeys(name for node in own for name in node.children):
-                child = joined([node.children.get(name, _NOTHING) for node in nodes])
-                if child.exists:
+                below = {
+                    t: node.children[name] for t, node in nodes.items() if name in node.children
+                }
+                if (child := joined(below)).exists:
                     children[name] = child
             survivors = _without_outranked_texts(self._survivors(nodes, chosen))
             return Node(tuple(entry for entry, trees in survivors if is_shown(trees)), children)
 
-        return Joined(joined(self._roots), holders)
+        return Joined(joined(dict(enumerate(self._roots))), holders)
 
-    def _survivors(self, nodes: list[Node], chosen: Sequence[int]) -> list[tuple[Entry, list[int]]]:
-        """The entries that no sibling has removed, each with the chosen trees that have it.
+    def _survivors(
+        self, nodes: dict[int, Node], chosen: Sequence[int]
+    ) -> list[tuple[Entry, list[int]]]:
+        """The entries of the chosen trees that no sibling has removed, with those that have them.
 
         An entry is the same in all lives, so that no actor continues an older copy of its run.
         """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
-        for tree, node in enumerate(nodes):
-            for entry in node.entries:
+        for tree in filter(nodes.__contains__, chosen):
+            for entry in nodes[tree].entries:
                 copies.setdefault(_name(entry), {})[tree] = entry
+        if not nodes.keys() <= {*chosen}:
+            counters = {counter for _, counter, _ in copies}
+            for tree, node in nodes.items():
+                for entry in node.entries:
+                    if entry.counter in counters and _name(entry) in copies:
+                        copies[_name(entry)][tree] = entry
         survivors = []
         for _, held in sorted(copies.items()):
             if trees := [tree for tree in chosen if tree in held]:
@@ -99,12 +114,10 @@ def overlaid(one: Node, other: Node) -> Node:
     """Two joined trees in one. Of several texts, the one that is shown comes first."""
     entries = dict.fromkeys((*one.entries, *other.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
-    children = {
-        name: overlaid(one.children[name], child) if name in one.children else child
-        for name, child in other.children.items()
-    }
-    others = (entry for entry in entries if not isinstance(entry, Text))
-    return Node((*texts, *others), one.children | children)
+    children = one.children | other.children
+    for name in one.children.keys() & other.children.keys():
+        children[name] = overlaid(one.children[name], other.children[name])
+    return Node((*texts, *(entry for entry in entries if not isinstance(entry, Text))), children)
 
 
 def without(node: Node, other: Node) -> Node:
@@ -115,16 +128,14 @@ def without(node: Node, other: Node) -> Node:
         for entry in node.entries
         if (copy := theirs.get(_name(entry))) is None or _latest([copy, entry]) != copy
     )
-    return Node(tuple(entries), _beside(node, other, without))
-
-
-def share_an_entry(one: Node, other: Node) -> bool:
-    """Whether two trees have copies of the same entry."""
-    return not {*map(_name, one.entries)}.isdisjoint(map(_name, other.entries)) or any(
-        share_an_entry(child, other.children[name])
-        for name, child in one.children.items()
-        if name in other.children
-    )
+    children = dict(node.children)
+    for name in node.children.keys() & other.children.keys():
+        child, same = children[name], other.children[name]
+        if child == same or not (rest := without(child, same)).exists:
+            del children[name]
+        else:
+            children[name] = rest
+    return Node(tuple(entries), children)
 
 
 def hides(node: Node, other: Node) -> bool:
@@ -133,20 +144,29 @@ def hides(node: Node, other: Node) -> bool:
     return bool(ours and theirs and not is_pending(ours) and _rank(ours) > _rank(theirs))
 
 
-def without_hidden(node: Node, other: Node) -> Node:
-    """A tree without the texts that those of another one outrank for good."""
-    shown = _shown_text(other)
-    entries = tuple(entry for entry in node.entries if not (shown and _is_beaten(entry, shown)))
-    return Node(entries, _beside(node, other, without_hidden))
+def shown_texts(node: Node, path: _Path = ()) -> dict[_Path, Text]:
+    """The texts that a joined tree shows, by the paths of their nodes."""
+    texts = {path: text} if (text := _shown_text(node)) else {}
+    for name, child in node.children.items():
+        if child.children or _shown_text(child):
+            texts |= shown_texts(child, (*path, name))
+    return texts
 
 
-def _beside(node: Node, other: Node, rest: Callable[[Node, Node], Node]) -> dict[bytes, Node]:
-    """The children of a node, less what `rest` takes from those that another one has too."""
-    children = {
-        name: rest(child, other.children[name]) if name in other.children else child
-        for name, child in node.children.items()
-    }
-    return {name: child for name, child in children.items() if child.exists}
+def without_hidden(root: Node, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]) -> Node:
+    """A tree without the texts that other trees outrank for good. All come as `shown_texts`."""
+    best: dict[_Path, Text] = {}
+    for texts in others:
+        for path in own.keys() & texts.keys():
+            best[path] = max(texts[path], best.get(path, texts[path]), key=_rank)
+
+    def rest(node: Node, path: _Path) -> Node:
+        shown = best.get(path)
+        entries = tuple(entry for entry in node.entries if not (shown and _is_beaten(entry, shown)))
+        children = {name: rest(child, (*path, name)) for name, child in node.children.items()}
+        return Node(entries, {name: child for name, child in children.items() if child.exists})
+
+    return rest(root, ()) if best else root
 
 
 def has_removed(seen: Context, entry: Entry | Naming) -> bool:
@@ -200,7 +220,10 @@ def _is_beaten(entry: Entry, shown: Text) -> bool:
 
 
 def _shown_text(node: Node) -> Text | None:
-    return next((entry for entry in node.entries if isinstance(entry, Text)), None)
+    for entry in node.entries:
+        if isinstance(entry, Text):
+            return entry
+    return None
 
 
 def _rank(text: Text) -> tuple[bool, bool, int, bytes, int]:

@@ -13,11 +13,12 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
+from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
 from dynamo.core.datatypes import deletes, resets
-from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.content import Content, Dots
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
 from dynamo.core.datatypes.moment import Moment
@@ -42,7 +43,7 @@ from dynamo.core.datatypes.versions import (
 )
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.siblings import Context, Siblings, join_contexts
 from dynamo.core.steps import Steps
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -64,7 +65,7 @@ CLAIMED_MS: Final = 3000
 """A claim is acknowledged only so long after its read began. So one that a read finds pending
 `SETTLED_MS` later has lost."""
 
-_MEMBER_BYTES_MIN = 4  # encoded
+_FEW_MEMBERS_BYTES: Final = 4 * MEMBERS_MAX  # no member is encoded in less than 4
 
 
 RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
@@ -112,12 +113,15 @@ def state_after_update(
         BadRequest: the key would grow beyond a limit, or the results would be too large.
         CodecError: a stored value is malformed.
     """
-    values, replaced = values_of(state), state.seen()
-    dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
+    values, replaced, context = values_of(state), state.seen(), update.context
     found = _Found(values, update, moment)
+    if context and moment.deletes_win and update.operations == (Delete(),):
+        # It spares nothing, and also replaces what the context names and has yet to arrive.
+        found.named, replaced, context = context, join_contexts(replaced, context), None
+    dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
     old, moment = found.content, found.moment
     old_at_ms = old.expires_at_ms if old else None
-    draft = Draft(old, found.expired, dot, moment, update.context, found.overlay.ending)
+    draft = Draft(old, found.expired, dot, moment, context, found.ending)
     results = _results(draft, update, bytes_max, run_script)
     if update.is_atomic and results and results[-1].refusal is not None:
         return Updated(state, results[-1:] * len(update.operations))
@@ -148,48 +152,69 @@ class _Found:
     Attributes:
         moment: with the level whose rules the key follows.
         content: what is shown; the update changes it in place.
-        overlay: the lives that it consists of.
+        ending: see `Overlay`.
         expired: all other lives.
+        named: the context of a delete that wins.
     """
 
+    ending: Dots = ()
+    named: Context = MappingProxyType({})
+    _overlay: Overlay | None = None
+    _versions: Sequence[Version] = ()
+    _resetting: resets.Resetting | None = None
+
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
-        self._versions = versions = versions_of(values)
-        level = max([moment.level, *(one.level for one in versions)])  # others may know it first
+        versions = versions_of(values)
+        level = max([moment.level, *[one.level for one in versions]])  # others may know it first
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that was asked knows it
         self.moment = moment if level == moment.level else moment._replace(level=level)
         lives = lives_of(versions, moment.now_ms)
+        if level >= 4:
+            self._versions = deletes.with_origins(versions)
+            self._resetting = resets.Resetting(versions, lives)
         shown = shown_of(lives, moment.read_at_ms, moment.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # it changes each life by itself
+        self.expired = []
+        if len(lives) > len(shown):
+            self.expired = [life for life in lives if not any(life is one for one in shown)]
         # No operation has joined a plain object, so only those that replace any kind may drop it.
-        plain = object_in(values, moment.now_ms)
-        self._resetting = resets.Resetting(versions, lives) if level >= 4 else None
-        self.expired = [life for life in lives if not any(life is one for one in shown)]
-        self.overlay = Overlay([plain] if plain else shown)
-        self.content = self.overlay.content
+        if len(versions) < len(values) and (plain := object_in(values, moment.now_ms)):
+            shown = [plain]
+        self.content = shown[0] if shown else None
+        if len(shown) > 1:
+            self._overlay = overlay = Overlay(shown)
+            self.content, self.ending = overlay.content, overlay.ending
 
     def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:
         """The value that replaces all siblings. If it is too large, it has only what is shown."""
         moment, level = self.moment, self.moment.level
-        shown = self.overlay.apart(draft.content, LIVES_MAX - 1)
-        kept = _unsettled(draft.expired, moment.settled_ms) if level >= 3 else []
-        if len(kept) > (room := LIVES_MAX - len(shown)):
-            del kept[1 : 1 + len(kept) - room]  # the other side of a split has the oldest too
+        shown = [] if draft.content is None else [draft.content]
+        if self._overlay is not None:
+            shown = self._overlay.apart(draft.content, LIVES_MAX - 1)
         whole = least = Version(seen, shown, level)
-        if kept:
+        if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
+            surplus = max(len(kept) + len(shown) - LIVES_MAX, 0)
+            del kept[1 : 1 + surplus]  # the other side of a split has the oldest too
             whole = Version(seen, sorted(kept + shown, key=attrgetter("end_ms")), level)
         if self._resetting is not None:
-            origins_ms, ended_ms = deletes.origins_and_end_ms(
-                self._versions, moment, existed=bool(self.content), has_deleted=draft.has_deleted
-            )
             left = [*draft.expired, *shown]
             needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)
-            whole = whole._replace(origins_ms=origins_ms, ended_ms=ended_ms, resets=needed + spent)
+            whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(lives=shown, resets=needed)
         value = to_value(whole, moment.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
         return to_value(least, moment.now_ms) if is_too_large else value
+
+    def _with_origins(self, version: Version, draft: Draft) -> Version:
+        versions, moment, is_missing = self._versions, self.moment, self.content is None
+        ended = deletes.ended_in(versions)
+        if draft.has_deleted and moment.deletes_win:
+            ended = deletes.ending(versions, self.named, moment.read_at_ms if is_missing else -1)
+        is_new = is_missing or draft.has_deleted
+        origins = deletes.origins_after(versions, draft.dot, moment, ended, is_new=is_new)
+        return version._replace(origins=origins if version.lives else None, ended=ended)
 
 
 def _results(
@@ -251,10 +276,12 @@ def _check_size(
     value: Value, content: Content | None, before: Sequence[Value], now_ms: int, bytes_max: int
 ) -> None:
     """Concurrent updates can exceed a limit together. Such a key may change, but not grow."""
+    if len(value.body) + len(value.datatype_state) <= min(bytes_max, _FEW_MEMBERS_BYTES):
+        return
     size = _size_bytes(value)
     if size > bytes_max and size > sum(map(_size_bytes, before)):
         raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
-    if size <= MEMBERS_MAX * _MEMBER_BYTES_MIN or (members := _members(content)) <= MEMBERS_MAX:
+    if size <= _FEW_MEMBERS_BYTES or (members := _members(content)) <= MEMBERS_MAX:
         return
     if members > _members(content_of(before, now_ms)):
         raise BadRequest(

@@ -57,11 +57,21 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at_ms: int
 
 
+class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The dots of the updates that made a key from nothing, and the earliest time (`deletes.py`).
+
+    Of origins that were ended, it has the last dot of each actor, and the latest time or -1.
+    """
+
+    dots: list[tuple[Actor, int]]
+    at_ms: Annotated[int, msgspec.Meta(le=2**62)]
+
+
 unpack_content = unpacker(Content, "the content of a data type")
 _unpack_seen = unpacker(dict[Actor, int], "the clock of a data type")
 _unpack_state = unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
 _unpack_state_of_level_4 = unpacker(
-    tuple[dict[Actor, int], int | None, tuple[int, int], int, list[Reset]],
+    tuple[dict[Actor, int], int | None, Origins | None, Origins | None, list[Reset]],
     "the state of a data type",
 )
 _unpack_lives: Callable[[bytes], list[Content]] = unpacker(
@@ -79,9 +89,8 @@ class Version(NamedTuple):
         lives: the one that ends last comes last; none in a tombstone, and one at level 2.
         level: whose rules its writer followed.
         written_at_ms: when; `to_value` takes it as an argument.
-        origins_ms: when its key was last made from nothing (`deletes.py`); the earliest and the
-            latest, since several nodes may have done that.
-        ended_ms: deletes have ended all origins up to this one.
+        origins: of its key; None below level 4, and in a tombstone.
+        ended: the origins that deletes have ended.
         resets: of runs that another replica may have continued (`resets.py`).
     """
 
@@ -89,21 +98,22 @@ class Version(NamedTuple):
     lives: Sequence[Content] = ()
     level: int = 2
     written_at_ms: int = 0
-    origins_ms: tuple[int, int] = (0, 0)
-    ended_ms: int = -1
+    origins: Origins | None = None
+    ended: Origins | None = None
     resets: Sequence[Reset] = ()
 
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, lives, level = dict(version.seen), version.lives, version.level
-    first_ms = min(lives, key=_end_ms).expires_at_ms if lives else None
-    last_ms = max(lives, key=_end_ms).expires_at_ms if lives else None
-    state: object = seen
+    seen, lives, level, _, origins, ended, resets = version
+    first_ms = last_ms = lives[0].expires_at_ms if lives else None
+    if len(lives) > 1:
+        first_ms, last_ms = (end(lives, key=_end_ms).expires_at_ms for end in (min, max))
+    state: object = dict(seen)
     if level >= 4:
-        state = seen, first_ms, version.origins_ms, version.ended_ms, version.resets
+        state = state, first_ms, origins, ended, resets
     elif level == 3 and lives:
-        state = seen, first_ms
+        state = state, first_ms
     body = pack(lives if level >= 3 else lives[-1]) if lives else b""
     return make_value(body, "", "", (), (), (), now_ms, last_ms, pack(state), not lives)
 
@@ -121,11 +131,10 @@ def to_version(value: Value) -> Version:
         last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
         last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
     if level >= 4:
-        seen, _, origins_ms, ended_ms, resets = _unpack_state_of_level_4(state)
-        return Version(seen, lives, level, at_ms, origins_ms, ended_ms, resets)
+        seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
+        return Version(seen, lives, level, at_ms, origins, ended, resets)
     seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
-    origin_ms = lives[-1].created_at_ms if lives else 0
-    return Version(seen, lives, level, at_ms, (origin_ms, origin_ms))
+    return Version(seen, lives, level, at_ms)
 
 
 def level_of(value: Value) -> int:
@@ -142,6 +151,15 @@ def first_expiry_ms(value: Value) -> int | None:
     if value.deleted or (level := level_of(value)) < 3:
         return None if value.deleted else value.expires_at_ms
     return (_unpack_state if level == 3 else _unpack_state_of_level_4)(value.datatype_state)[1]
+
+
+def ended_by(value: Value) -> Origins | None:
+    """The origins that a value has ended. Decodes no body.
+
+    Raises:
+        CodecError: the value is malformed.
+    """
+    return _unpack_state_of_level_4(value.datatype_state)[3] if level_of(value) >= 4 else None
 
 
 def resets_of(value: Value) -> Sequence[Reset]:

@@ -62,20 +62,16 @@ def check_join(values: Sequence[Value]) -> None:
     lives = [life for version in versions for life in version.lives]
     if len(versions) == len(lives) == 1 and lives[0].kind is not Kind.HLL:
         return
-    # For each beginning of a life, the join ranks each life against all others.
+    # The lives of each beginning are joined by themselves, and each is compared with all others.
     beginnings = {life.created_at_ms for one in versions if one.level > 2 for life in one.lives}
-    # It joins all again where a life begins after the end of another.
-    first_end_ms = min(life.end_ms for life in lives) if lives else 0
-    joins = 1 + sum(at_ms >= first_end_ms for at_ms in beginnings)
     places, steps = [[life.root for life in lives]], len(beginnings) * len(lives) ** 2
     while places:
         nodes = places.pop()  # those that the siblings have at one path
         entries = [entry for node in nodes for entry in node.entries]
         if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
             raise CodecError("it has a HyperLogLog above the highest precision")
-        steps += (
-            joins * len(versions) * (1 + len({(entry.actor, entry.counter) for entry in entries}))
-        )
+        dots = {(entry.actor, entry.counter) for entry in entries}
+        steps += len(versions) * (1 + len(dots)) + max(len(beginnings) - 1, 0) * len(nodes)
         if steps > JOIN_STEPS_MAX:
             raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
         children: dict[bytes, list[Node]] = {}

@@ -13,6 +13,7 @@ from msgspec import Meta, Struct
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
 from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import to_version
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
@@ -152,7 +153,7 @@ def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> E
 def _sibling(value: Value, size_bytes: int, bytes_max: int, now_ms: int) -> Sibling:
     datatype = ""
     if value.datatype_state and (lives := to_version(value).lives):
-        content = lives[-1]
+        content = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1]
         value = rendered(value, content)
         size_bytes, datatype = len(value.body), content.kind.value
     is_whole = size_bytes <= bytes_max

@@ -26,6 +26,7 @@ from typing import TypeVar
 import msgspec
 
 from dynamo.core.codec import clock_of, decode_clock
+from dynamo.core.deaths import ends_until_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.book import RegionId
 from dynamo.core.regions.facts import are_inner
@@ -172,7 +173,11 @@ class SharedQuestions:
 
     def obstacle(self, state: bytes) -> str:
         """Why a dead state cannot be collected, whatever the nodes hold; "" if it can."""
-        if self._paused and not are_inner(decode_clock(clock_of(state)).entries, self._inner):
+        # A delete that wins by its time also concerns values whose actors are not in the clock.
+        if self._paused and (
+            ends_until_ms(state) >= 0
+            or not are_inner(decode_clock(clock_of(state)).entries, self._inner)
+        ):
             return f"the paused region {self._paused[0]} may hold it"
         return ""
 

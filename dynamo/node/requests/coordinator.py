@@ -287,9 +287,7 @@ class Coordinator:
             left_s = max(deadline_s - self._clock_s(), 0.0)
             return {"timeout_s": left_s, "trace": trace, "session": session}
 
-        if (share := self._regions.book.share_of(encoded)) and share.deletes_win:
-            _, [result], _ = await self.update(key, Update((Delete(),)), read, write, **terms())
-            return Deleted(context is not None or bool(result.number), False)
+        wins = (share := self._regions.book.share_of(encoded)) is not None and share.deletes_win
         # The siblings of a data type are joined. Only a tombstone that says what it has seen
         # removes the entries that a concurrent update has carried on.
         seen = None
@@ -304,19 +302,22 @@ class Coordinator:
                 raise
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             state, has_primaries = await reading, reading.primaries > 0
-            if not is_live(state):
+            if not (wins or is_live(state)):
                 return Deleted(False, not has_primaries)
             context = state.context()
-            existed = not is_dead(encode_siblings(state), env.cluster_ms())
+            existed = is_live(state) and not is_dead(encode_siblings(state), env.cluster_ms())
             if holds_datatype(state):
                 seen, is_typed = state.seen(), True
                 existed = content_of(values_of(state), env.cluster_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and env.view.level >= 2:
             seen = await writer.whole(encoded, context, write, deadline_s)
         deleted = Deleted(existed, not (existed or has_primaries))
+        update = Update((Delete(),), dict(seen) if seen else None)
+        if wins:
+            await self.update(key, update, read, write, **terms())
+            return deleted
         if seen and is_typed and keeps_resets(env, encoded, read, write):
             try:
-                update = Update((Delete(),), dict(seen))
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:
                     return deleted

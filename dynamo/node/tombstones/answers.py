@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
 from dynamo.core.codec import clock_of
-from dynamo.core.deaths import is_dead
+from dynamo.core.deaths import is_collectable
 from dynamo.core.ids import decode_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -177,7 +177,7 @@ class TombstoneAnswers(Part):
             return (
                 Standing.SURPLUS if not wanted else Standing.OTHER if digest else Standing.MISSING
             )
-        if state is not None and not is_dead(state, self._cluster_ms()):
+        if state is not None and not is_collectable(state, self._cluster_ms()):
             return Standing.ALIVE
         if self._watch.keeps_hints(self._objects.partition_of(key)) and self._hints.has_hint(key):
             return Standing.HINT
@@ -221,7 +221,7 @@ class TombstoneAnswers(Part):
             if state is None:  # perhaps not durably yet
                 self._objects.after_newest(key, lambda error: ended(key, error))
                 return True
-            if digest_of(state) != digest or not is_dead(state, self._cluster_ms()):
+            if digest_of(state) != digest or not is_collectable(state, self._cluster_ms()):
                 return False
             self._objects.collect(key, state, lambda error: ended(key, error))
         except DynamoError:  # the collector asks again later

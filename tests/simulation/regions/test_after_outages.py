@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Increment
+from dynamo.core.datatypes.operations import AddScores, Increment
 from dynamo.core.ids import encode_key
 from dynamo.core.regions.changes import Sharing
 from dynamo.errors import BadRequest
@@ -189,3 +189,109 @@ def test_scripts_of_another_region_are_no_rivals():
         assert await everywhere(globe, "GET limit") == "200"
 
     on_globe(story)
+
+
+def test_a_logged_out_session_leaves_the_disks():
+    async def story(globe):
+        await shared(globe, deletes="win")
+        await say(globe, "eu1", "SET session ann EX 3600")
+        await everywhere(globe, "GET session")
+        globe.cut("eu", "us", Cut.REFUSE)
+        await say(globe, "eu1", "SET session saved EX 3600")
+        await say(globe, "us1", "DEL session")
+        assert await everywhere(globe, "GET session") is None
+        await asyncio.sleep(60)
+        told = [await say(globe, "eu1", one) for one in ("KEYS *", "DBSIZE")]
+        assert (told, globe.holders(redis("session"))) == ([[], 0], [])
+
+    on_globe(story)
+
+
+@pytest.mark.parametrize("deletes", ["lose", "win"])
+@pytest.mark.parametrize("why", ["eu is 2 s ahead", "us has the key's earlier value"])
+def test_a_delete_removes_what_its_context_names(deletes, why):
+    async def story(globe):
+        if why.startswith("eu"):
+            for machine in globe._first.machines.values():
+                machine.skew_ms = 2000
+        await shared(globe, deletes=deletes)
+        if why.startswith("us"):
+            await say(globe, "eu1", "SET session old")
+            await everywhere(globe, "GET session")
+        globe.cut("eu", "us", Cut.REFUSE)
+        await say(globe, "eu1", "DEL session")
+        await say(globe, "eu1", "SET session ann")
+        found = await globe.worlds["eu"].ask(
+            "eu1", lambda api: api.datatypes.read(redis("session"), NO_OPTIONS, 5)
+        )
+        await asyncio.sleep(0.5)
+        await globe.delete("us1", redis("session"), found.context)
+        assert await everywhere(globe, "GET session") is None
+
+    on_globe(story)
+
+
+def test_a_logout_of_a_session_that_has_not_arrived_outlasts_a_pause():
+    async def story(globe):
+        await shared(globe, deletes="win")
+        globe.cut("eu", "us", Cut.REFUSE)
+        await say(globe, "us1", "SET session ann")
+        await globe.turn("eu", "us", "paused")
+        await asyncio.sleep(40)
+        await say(globe, "eu1", "DEL session")
+        await asyncio.sleep(60)
+        globe.heal("eu", "us")
+        await globe.turn("eu", "us", "linked")
+        assert await everywhere(globe, "GET session") is None
+
+    on_globe(story)
+
+
+@pytest.mark.parametrize("deletes", ["lose", "win"])
+def test_an_unlock_in_another_region_frees_no_lock_that_it_has_not_seen(deletes):
+    unlock = "if redis.call('get', KEYS[1]) == 'bob' then return redis.call('del', KEYS[1]) end"
+
+    async def story(globe):
+        await shared(globe, deletes=deletes)
+        globe.cut("eu", "us", Cut.REFUSE)
+        assert await say(globe, "eu1", "SET lock ann NX EX 600") == "OK"
+        await asyncio.sleep(1)
+        assert await say(globe, "us1", "SET lock bob NX EX 600") == "OK"
+        assert await say(globe, "us1", script(unlock, "lock")) == 1
+        await everywhere(globe, "GET lock")
+        assert await say(globe, "eu1", "SET lock cat NX EX 600") is None
+
+    on_globe(story)
+
+
+def test_a_script_that_reads_other_fields_after_an_increment_has_one_winner():
+    source = """redis.call('hincrby', KEYS[1], 'bob', 1)
+        if redis.call('hlen', KEYS[1]) == 1 then redis.call('pexpire', KEYS[1], 60000) return 1 end
+        redis.call('hincrby', KEYS[1], 'bob', -1) return 0"""
+
+    async def story(globe):
+        await shared(globe, claims="eu")
+        globe.cut("eu", "us", Cut.REFUSE)
+        assert await say(globe, "eu1", script(source.replace("bob", "ann"), "lock")) == 1
+        assert await say(globe, "us1", script(source, "lock")) != 1
+
+    on_globe(story)
+
+
+@pytest.mark.parametrize("door", ["Redis", "HTTP"])
+def test_a_full_region_can_delete_a_large_key_of_counters(door):
+    scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(1000)), increments=True)
+
+    async def story(globe):
+        await shared(globe)
+        await globe.update("us1", redis("board"), scores)
+        await everywhere(globe, "ZCARD board")
+        for machine in globe.worlds["eu"].machines.values():
+            machine.disk.bytes_max = machine.disk.held_bytes + 2000
+        await asyncio.sleep(2)  # a node looks at its disk once a second
+        if door == "HTTP":
+            await globe.delete("eu1", redis("board"))
+        else:
+            assert await say(globe, "eu1", "DEL board") == 1
+
+    on_globe(story, excused=["a write could not be stored"])

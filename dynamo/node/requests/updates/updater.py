@@ -115,7 +115,9 @@ async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
     """
     update = job.change
     assert isinstance(update, Update)
-    removes = update.context and any(type(one) in (Remove, Delete) for one in update.operations)
+    share = env.view.regions.book.share_of(job.encoded)
+    sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
+    removes = update.context and any(type(one) in sparing for one in update.operations)
     needed = (update.context or {}) if removes else {}
     wanted = join_contexts(job.known or {}, needed)
     if not wanted or job.state.clock().has_seen(wanted):
@@ -150,6 +152,7 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
         level if keeps_resets(env, job.encoded, job.read, job.write) else min(level, 3),
         share is not None and share.deletes_win,
         regions.is_remote,
+        env.replica.space.is_near and env.replica.space.is_short,
     )
     updated = updates.state_after_update(
         before, actor, floor, update, moment, env.state_bytes_max, env.run_script

@@ -2,19 +2,35 @@
 
 import itertools
 
+import pytest
+
+from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import values_of
-from dynamo.core.datatypes.operations import Delete, Increment, Remove, SetText
+from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.operations import (
+    AddScores,
+    Assign,
+    Delete,
+    Increment,
+    Remove,
+    SetText,
+    Touch,
+)
 from dynamo.core.datatypes.resets import KEPT_MS
 from dynamo.core.datatypes.updates import can_shrink
-from dynamo.core.datatypes.versions import resets_of
-from dynamo.core.deaths import tombstone_for
+from dynamo.core.datatypes.versions import Origins, Version, resets_of, to_value, to_version
+from dynamo.core.deaths import is_collectable, is_dead, tombstone_for
+from dynamo.core.siblings import EMPTY
+from dynamo.errors import CodecError
 from tests.unit.core.datatypes.model import Replica, read
 
 
-def pair():
+def regions(count=2, *, deletes_win=False):
     actors = itertools.count(1)
-    return Replica(actors, 0, 4), Replica(actors, 0, 4)
+    made = [Replica(actors, 0, 4) for _ in range(count)]
+    for one in made:
+        one.deletes_win = deletes_win
+    return made
 
 
 def resets(replica):
@@ -22,7 +38,7 @@ def resets(replica):
 
 
 def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
-    counting, removing = pair()
+    counting, removing = regions()
     for number in range(50):
         counting.run(Increment(Kind.HASH, 1, (b"%d" % number,)), 1000)
         removing.take(counting.state)
@@ -32,7 +48,7 @@ def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
 
 
 def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settled():
-    gone, removing = pair()
+    gone, removing = regions()
     gone.run(Increment(Kind.STRING, 1), 1000)
     removing.take(gone.state)
     removing.run(Delete(), 1000)
@@ -43,7 +59,7 @@ def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settle
 
 
 def test_a_run_whose_total_no_longer_fits_is_removed_whole():
-    counting, removing = pair()
+    counting, removing = regions()
     counting.run(Increment(Kind.STRING, 2**62), 1000)
     for _ in range(5):
         removing.take(counting.state)
@@ -55,7 +71,7 @@ def test_a_run_whose_total_no_longer_fits_is_removed_whole():
 
 
 def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
-    saving, leaving = pair()
+    saving, leaving = regions()
     leaving.deletes_win = True
     leaving.run(SetText(b"ann"), 1000)
     saving.take(leaving.state)
@@ -65,3 +81,86 @@ def test_a_logout_stays_final_when_the_next_session_is_replaced_to_free_space():
     full = leaving.state
     saving.take(full.write(leaving.actor, tombstone_for(full), full.seen(), leaving.floor))
     assert read(saving.state, 9000) is None
+
+
+def test_a_tombstone_that_is_not_collected_everywhere_hides_no_new_key():
+    eu, us = regions(deletes_win=True)
+    ahead_ms = 300_000
+    eu.run(Delete(), 1000 + ahead_ms)
+    us.take(eu.state)
+    if is_collectable(encode_siblings(us.state), 120_000):
+        us.state = EMPTY  # collected here, and not yet in eu
+    us.restart()  # another of its nodes
+    us.run(SetText(b"bob"), 120_000)
+    us.take(eu.state)
+    assert read(us.state, 120_000) is not None
+
+
+@pytest.mark.slow
+def test_a_reset_of_a_large_key_spares_all_concurrent_increments():
+    eu, us, asia = regions(3)
+    scores = AddScores(tuple((b"%d" % n, 1.0) for n in range(6000)), increments=True)
+    for one in us, asia:
+        one.run(scores, 1000)
+        eu.take(one.state)
+    eu.run(Delete(), 2000)
+    us.run(scores, 3000)
+    eu.take(us.state)
+    assert len(read(eu.state, 3000).value) == 6000
+
+
+def test_a_reset_that_must_stay_does_not_make_each_update_read_all_primaries():
+    counting, removing = regions()
+    counting.run(Increment(Kind.STRING, 1), 1000)
+    removing.take(counting.state)
+    removing.run(Delete(), 1000)
+    counting.run(Increment(Kind.STRING, 1), 1000)
+    counting.take(removing.state)
+    counting.run(Increment(Kind.STRING, 1), 9 * KEPT_MS, settled_ms=9 * KEPT_MS)
+    assert not can_shrink(counting.state, 9 * KEPT_MS)
+
+
+@pytest.mark.parametrize("expires_at_ms", [None, 14 * 86_400_000])
+def test_a_session_that_a_logout_has_ended_can_be_collected(expires_at_ms):
+    eu, us = regions(deletes_win=True)
+    eu.run(SetText(b"ann", None, expires_at_ms), 1000)
+    us.take(eu.state)
+    eu.run(SetText(b"saved", None, expires_at_ms), 2000)
+    us.run(Delete(), 3000)
+    us.take(eu.state)
+    assert read(us.state, 4000) is None
+    assert is_dead(encode_siblings(us.state), 4000)
+
+
+def test_no_order_of_the_siblings_extends_a_life_that_the_extension_has_not_seen():
+    a, b = regions()
+
+    def hit(by):
+        return Increment(Kind.STRING, by)
+
+    a.run(hit(1), 13_000)
+    b.run(hit(4), 13_001, touch=[Touch(15_001)])
+    b.take(a.state)
+    a.run(Touch(25_001), 16_001)
+    a.take(b.state)
+    b.run(hit(256), 16_501, touch=[Touch(26_001)])
+    a.run(hit(4096), 17_002)
+    values = values_of(a.state.merge(b.state))
+    assert content_of(values, 17_002).value == content_of(values[::-1], 17_002).value == b"4353"
+
+
+def test_a_logout_ends_a_session_from_before_level_4():
+    eu, us = regions(deletes_win=True)
+    eu.level = 3
+    eu.run(Assign(Kind.HASH, {b"user": b"ann"}), 1000)
+    eu.level = 4
+    us.take(eu.state)
+    eu.run(Assign(Kind.HASH, {b"user": b"saved"}), 2000)
+    us.run(Delete(), 3000)
+    us.take(eu.state)
+    assert read(us.state, 4000) is None
+
+
+def test_an_end_beyond_all_times_is_malformed():
+    with pytest.raises(CodecError):
+        to_version(to_value(Version({}, level=4, ended=Origins([], 2**64 - 1)), 0))
