@@ -14,6 +14,13 @@ PATTERN_BYTES_MAX: Final = 1024
 ITEMS_MAX: Final = 1000
 """Characters, classes and operators, with counted repetitions written out."""
 
+FOLDED_MAX: Final = 20
+"""Classes beyond ASCII in a pattern that ignores case. Each takes up to 5 ms to compile."""
+
+_CLASS_NAMES: Final = (
+    "alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit"
+)
+
 _ESCAPE: Final = r"\\(?:[pPx]\{[^}]*\}|[pP].|x..|0[0-7]{0,2}|[1-7][0-7]{1,2}|.)"
 _NAMED_CLASS: Final = r"\[:\^?[a-z]+:\]"
 _NUMBER: Final = "(?:0|[1-9][0-9]*)"
@@ -31,6 +38,9 @@ _MEMBER: Final = re.compile(
     re.DOTALL,
 )
 _NAMES_A_BYTE: Final = re.compile(rb"(?:[^\\]|\\[^xC23]|\\x[0-7{])*+\\.", re.DOTALL)
+
+_IGNORES_CASE: Final = re.compile(r"\(\?[msU]*i")
+_BEYOND_ASCII: Final = re.compile(r"\\[pP]|-\\x\{[0-9a-fA-F]{3}")  # in Rust's syntax
 
 _IN_RUST: Final = {
     # These are ASCII in RE2, and Unicode in Rust.
@@ -103,7 +113,10 @@ def _translated(pattern: str) -> tuple[str, int]:
             counts[-1], last = counts[-1] + len(items), 1 if items else last
         if sum(counts) > ITEMS_MAX:
             raise ValueError("it repeats too much")
-    return "".join(parts), counts[0]
+    translated = "".join(parts)
+    if _IGNORES_CASE.search(translated) and len(_BEYOND_ASCII.findall(translated)) > FOLDED_MAX:
+        raise ValueError(f"with (?i) it may have at most {FOLDED_MAX} classes beyond ASCII")
+    return translated, counts[0]
 
 
 def _items(token: re.Match[str]) -> Iterator[str]:
@@ -111,7 +124,7 @@ def _items(token: re.Match[str]) -> Iterator[str]:
         yield from map(_literal, token["quoted"])
     elif token["members"] is not None:
         members = (
-            (whole if whole.startswith("[") else _item(whole))
+            (_named_class(whole) if whole.startswith("[") else _item(whole))
             if whole
             else "-".join(_item(end) if end[1:] else _literal(end) for end in ends if end)
             for whole, *ends in _MEMBER.findall(token["members"])
@@ -119,6 +132,13 @@ def _items(token: re.Match[str]) -> Iterator[str]:
         yield f"[{token['negated']}{''.join(members)}]"
     else:
         yield _item(token[0])
+
+
+def _named_class(text: str) -> str:
+    """Rust would take an unknown name for a list of characters."""
+    if text.strip("[:^]") not in _CLASS_NAMES.split():
+        raise ValueError(f"there is no class {text}")
+    return text
 
 
 def _item(text: str) -> str:
