@@ -8,7 +8,7 @@ from dynamo.core.moves.report import Majority, Move, MoveStatus, Wait
 from dynamo.core.reports.history import Event, History, Step
 from dynamo.core.reports.holdings import KeptHints
 from dynamo.core.reports.partitions import Partitions
-from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
+from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, SlowKey
 from dynamo.core.reports.verdict import Health, judge
 from dynamo.core.reports.vitals import Latencies, Moving
 from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
@@ -50,14 +50,24 @@ def history():
 def regions():
     problem = "us does not share it; run `dynamo region share` there"
     share = {"bucket_type": "redis", "among": ["eu", "us"], "claims": "", "stage": "serving"}
+    slow = SlowKey(bucket="redis/0", size_bytes=9 * 10**6, waited_ms=20_000)
     return Regions(
         name="eu",
         regions=[
-            RegionStatus(name="us", state="linked", lag_ms=90, compared_ms_ago=5000),
+            RegionStatus(
+                name="us",
+                state="linked",
+                lag_ms=90,
+                compared_ms_ago=5000,
+                slow_key=slow,
+                clock_ahead_ms=-3000,
+            ),
             RegionStatus(name="asia", state="linked", problem="no answer", queued_keys=123_456),
         ],
         shares=[
-            ShareStatus(bucket="0", keys_received=12_345_678, dead_keys=123_456, **share),
+            ShareStatus(
+                bucket="0", keys_received=12_345_678, dead_keys=123_456, deletes="win", **share
+            ),
             ShareStatus(bucket="1", problem=problem, **share),
         ],
     )

@@ -10,6 +10,7 @@ from playwright.async_api import expect
 
 from dynamo.core.reports.evidence import Finding, Tone
 from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
 from dynamo.core.reports.traffic import HotKey, NotableRequest, Traffic
 from tests.console.canned import NOW_MS, of_thirty_nodes, regions
@@ -151,3 +152,18 @@ async def test_at_390_px_no_list_of_facts_breaks_a_word(tab, reports):
     widths = await tab.page.locator(".facts dt").evaluate_all("all => all.map(e => e.clientWidth)")
     assert min(widths) > 120
     assert await tab.page.evaluate("document.documentElement.scrollWidth") <= 390
+
+
+async def test_the_regions_card_shows_clocks_and_slow_keys_and_a_restored_cluster(tab, reports):
+    await serve(tab, reports)
+    await tab.open("overview")
+    for text in ("behind", "in redis/0: on its way", "deletes win"):
+        await expect(tab.page.locator(".sentences").get_by_text(text)).to_be_visible()
+    restored, (first, *others) = (
+        Regions(fenced=["redis/0 takes no writes"]),
+        reports["health"].nodes,
+    )
+    first = replace(first, vitals=replace(first.vitals, regions=restored))
+    reports |= {"regions": restored, "health": replace(reports["health"], nodes=[first, *others])}
+    await drawn_anew(tab, "overview")
+    await tab.shows("redis/0 takes no writes")

@@ -2,22 +2,28 @@
 
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
-import { duration, listed, many, number } from "../lib/format.js";
-import { card, facts, prose } from "../lib/widgets.js";
+import { duration, listed, many, number, size } from "../lib/format.js";
+import { card, facts, prose, sign } from "../lib/widgets.js";
 
 export function regionsCard(health) {
-  const isRegion = health.nodes.some((one) => one.vitals?.regions?.name);
+  // A restored cluster has no name, but refuses writes to what its original shared.
+  const isRegion = health.nodes.some(
+    ({ vitals }) => vitals?.regions?.name || vitals?.regions?.fenced?.length,
+  );
   return isRegion && card("Regions", answer("/admin/regions", { everyS: 5 }), regions);
 }
 
-function regions({ name, regions, shares }) {
+function regions({ name, regions, shares, fenced }) {
   const others = regions.filter((one) => one.state !== "removed");
+  const refusals = fenced.map((reason) => h("p", sign("bad", prose(reason))));
+  if (!name) return [h("h2", "This cluster was a region"), refusals];
   return [
     h("h2", `This is ${name}, beside ${many(others.length, "other region")}`),
+    refusals,
     facts(
       [
-        ...others.map((one) => [`Region ${one.name}`, [standing(one), reason(one)]]),
-        ...shares.map((one) => [shareName(one), [progress(one), reason(one)]]),
+        ...others.map((one) => [`Region ${one.name}`, [standing(one), notes(ofRegion(one))]]),
+        ...shares.map((one) => [shareName(one), [progress(one), notes(ofShare(one))]]),
       ],
       "sentences",
     ),
@@ -35,7 +41,22 @@ function lag(ms) {
   return ms < 1000 ? `${number(ms)} ms` : duration(ms);
 }
 
-const reason = ({ problem }) => problem && h("div.muted", prose(problem));
+const notes = (texts) => texts.filter(Boolean).map((text) => h("div.muted", prose(text)));
+
+const ofRegion = ({ problem, waits_for, slow_key: slow, clock_ahead_ms: ahead }) => [
+  problem,
+  waits_for,
+  slow && `a key of ${size(slow.size_bytes)} in ${slow.bucket}: ${slow.problem || "on its way"}`,
+  Math.abs(ahead) > 1000 &&
+    `its clock is ${lag(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`,
+];
+
+const ofShare = ({ problem, deletes, other_deletes }) => [
+  problem,
+  other_deletes.length > 0
+    ? `deletes ${deletes} here, but not in ${listed(other_deletes)}`
+    : deletes === "win" && "deletes win",
+];
 
 const shareName = ({ bucket_type, bucket, among }) =>
   `${[bucket_type, bucket].filter(Boolean).join("/")} among ${listed(among)}`;
