@@ -1,8 +1,8 @@
 """From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
 
 from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, written_death_ms
-from dynamo.core.datatypes import deletes
 from dynamo.core.datatypes.join import lives_of, values_of, versions_of
+from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.siblings import Siblings
@@ -44,7 +44,7 @@ def is_collectable(encoded: bytes, now_ms: int) -> bool:
 
 
 def ends_until_ms(encoded: bytes) -> int:
-    """Up to when a state ends the origins that it has not seen (`datatypes/deletes.py`); or -1."""
+    """Up to when a state ends the origins that it has not seen; -1 if it ends none by time."""
     try:
         ended = filter(None, map(ended_by, values_of(decode_siblings(encoded))))
         return max((one.at_ms for one in ended), default=-1)
@@ -58,7 +58,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     It has the time of the newest of them. So where the newest value is shown, it hides the
     concurrent ones that they hid, and no others. That of a data type has seen all their entries,
     so a concurrent update brings back none, whether they had it or had removed it. It also repeats
-    what deletes have ended (`datatypes/deletes.py`).
+    what deletes have ended (`datatypes/merging/deletes.py`).
 
     If it `wins`, which needs level 4, it also ends the concurrent versions of a data type, unless
     their key was made anew later. Only so does it hide an older text that it has not seen.

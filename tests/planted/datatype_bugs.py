@@ -5,11 +5,12 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes import deletes, join, lives, updates
+from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes.content import Kind, Run
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.overlay import Overlay
-from dynamo.core.datatypes.resets import Resetting
+from dynamo.core.datatypes.merging import deletes, lives
+from dynamo.core.datatypes.merging.overlay import Overlay
+from dynamo.core.datatypes.merging.resets import Resetting
 from dynamo.core.siblings import EMPTY
 from dynamo.node.requests.updates import updater
 from tests.planted.replacing import replaced

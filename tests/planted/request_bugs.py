@@ -1,7 +1,7 @@
 """Mistakes on the path of a request. They are planted as the bugs of `bugs.py` are."""
 
 from dynamo.api.objects import Objects, Stored
-from dynamo.core.datatypes import trees
+from dynamo.core.datatypes.merging import trees
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.job import Reason
 from dynamo.node.requests.reads.read_pages import ReadPages

@@ -89,7 +89,7 @@ class Run(_Entry, frozen=True, tag=2):
     """The increments of one actor, which alone changes it.
 
     It keeps the dot of its first increment. With a new dot for each, an increment would bring back
-    the earlier ones that a concurrent delete had removed. `resets.py` subtracts only those.
+    the earlier ones that a concurrent delete had removed. `merging/resets.py` subtracts only those.
     """
 
     changes: int

@@ -20,6 +20,7 @@ from dynamo.core.datatypes.content import (
     Sketch,
 )
 from dynamo.core.datatypes.editor import PLAIN_OBJECT, Editor, Refused
+from dynamo.core.datatypes.merging.trees import is_pending
 from dynamo.core.datatypes.operations import (
     Add,
     AddScores,
@@ -42,7 +43,6 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Trim,
 )
-from dynamo.core.datatypes.trees import is_pending
 from dynamo.core.datatypes.versions import pack, unpack_content
 from dynamo.core.expiry import NEVER_MS
 

@@ -17,6 +17,7 @@ from dynamo.core.datatypes.content import (
     Sketch,
     Text,
 )
+from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     AddScores,
@@ -29,7 +30,6 @@ from dynamo.core.datatypes.operations import (
     Scores,
     Trim,
 )
-from dynamo.core.datatypes.trees import has_removed
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import Context
 

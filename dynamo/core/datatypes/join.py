@@ -1,7 +1,7 @@
 """What the siblings of a data type add up to.
 
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
-commutative, associative and idempotent because that merge is. It has these steps:
+commutative, associative and idempotent because that merge is. Its steps are in `merging/`:
 
     deletes.py   turns the versions that a winning delete has ended into tombstones
     resets.py    subtracts from each counter what a reset has seen of it
@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable, Sequence
 from dynamo.core import expiry
 from dynamo.core.codec import decode_value
 from dynamo.core.datatypes.content import Content, Kind, Node
-from dynamo.core.datatypes.deletes import without_ended
-from dynamo.core.datatypes.lives import Lives
-from dynamo.core.datatypes.overlay import as_one, shown_of
+from dynamo.core.datatypes.merging.deletes import without_ended
+from dynamo.core.datatypes.merging.lives import Lives
+from dynamo.core.datatypes.merging.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
 from dynamo.core.siblings import Siblings
 from dynamo.core.values import Value

@@ -16,9 +16,9 @@ class Moment(NamedTuple):
         settled_ms: lives that expired by then are settled (`updates.py`).
         level: whose rules apply. That is the cluster's level, but at most 3 where each update reads
             all acknowledged ones, since the records of level 4 would tell it nothing.
-        deletes_win: a delete also ends the concurrent updates of what it deletes (`deletes.py`).
+        deletes_win: a delete also ends concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is of another region, whose claims are no rivals.
-        is_space_short: a delete must free space, so it records no reset (`resets.py`).
+        is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
     """
 
     now_ms: int

@@ -17,10 +17,11 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
-from dynamo.core.datatypes import deletes, resets
 from dynamo.core.datatypes.content import Content, Dots
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
+from dynamo.core.datatypes.merging import deletes, resets
+from dynamo.core.datatypes.merging.overlay import Overlay, shown_of
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     Append,
@@ -32,7 +33,6 @@ from dynamo.core.datatypes.operations import (
     feature_of_level_3,
     has_one_winner,
 )
-from dynamo.core.datatypes.overlay import Overlay, shown_of
 from dynamo.core.datatypes.versions import (
     LIVES_MAX,
     Version,

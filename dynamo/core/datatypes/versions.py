@@ -50,7 +50,7 @@ def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A run as the update that removed it had seen it (`resets.py`)."""
+    """A run as the update that removed it had seen it (`merging/resets.py`)."""
 
     path: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=DEPTH_MAX + 1)]
     run: Run | FloatRun
@@ -58,7 +58,7 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The dots of the updates that made a key from nothing, and the earliest time (`deletes.py`).
+    """The updates that made a key from nothing, and the earliest time (`merging/deletes.py`).
 
     Of origins that were ended, it has the last dot of each actor, and the latest time or -1.
     """
@@ -91,7 +91,7 @@ class Version(NamedTuple):
         written_at_ms: when; `to_value` takes it as an argument.
         origins: of its key; None below level 4, and in a tombstone.
         ended: the origins that deletes have ended.
-        resets: of runs that another replica may have continued (`resets.py`).
+        resets: of runs that another replica may have continued (`merging/resets.py`).
     """
 
     seen: Context

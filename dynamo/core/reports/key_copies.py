@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from dynamo.core.cluster.ring import Route
 from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
 from dynamo.core.datatypes.as_objects import rendered
-from dynamo.core.datatypes.overlay import as_one, shown_of
+from dynamo.core.datatypes.merging.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import to_version
 from dynamo.core.expiry import values_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId

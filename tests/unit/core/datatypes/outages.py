@@ -8,8 +8,8 @@ leases   each region grants a lease by itself: one of the winners' values is sho
 import itertools
 
 from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.merging.overlay import SKEW_MS
 from dynamo.core.datatypes.operations import Add, Confirm, Delete, Increment, SetText, Touch
-from dynamo.core.datatypes.overlay import SKEW_MS
 from tests.unit.core.datatypes.model import STEPS, Broken, Replica, commands_in, merged, read
 
 WINDOW_MS = 4000

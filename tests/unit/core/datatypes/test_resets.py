@@ -7,6 +7,7 @@ import pytest
 from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.merging.resets import KEPT_MS
 from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
@@ -16,7 +17,6 @@ from dynamo.core.datatypes.operations import (
     SetText,
     Touch,
 )
-from dynamo.core.datatypes.resets import KEPT_MS
 from dynamo.core.datatypes.updates import can_shrink
 from dynamo.core.datatypes.versions import Origins, Version, resets_of, to_value, to_version
 from dynamo.core.deaths import is_collectable, is_dead, tombstone_for

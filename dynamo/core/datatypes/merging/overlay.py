@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Content, Node
-from dynamo.core.datatypes.trees import overlaid, without
+from dynamo.core.datatypes.merging.trees import overlaid, without
 from dynamo.core.datatypes.versions import pack, unpack_content
 
 SKEW_MS: Final = 1000

@@ -22,8 +22,8 @@ from typing import Final, TypeAlias
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Kind, Node, Run, exact_parts
+from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.datatypes.moment import Moment
-from dynamo.core.datatypes.trees import has_removed
 from dynamo.core.datatypes.versions import Reset, Version
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context

@@ -32,9 +32,9 @@ from functools import cache, partial
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes import resets
 from dynamo.core.datatypes.content import Content, Kind, Node, Text
-from dynamo.core.datatypes.trees import (
+from dynamo.core.datatypes.merging import resets
+from dynamo.core.datatypes.merging.trees import (
     Trees,
     hides,
     is_pending,

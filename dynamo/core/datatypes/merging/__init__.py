@@ -1,0 +1,1 @@
+"""The steps of the join of concurrent versions; `../join.py` has their order."""
