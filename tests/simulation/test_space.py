@@ -62,7 +62,8 @@ def key(bucket_type, name="k"):
 
 async def put(world, at, key, body=BODY, **options):
     asked = RequestOptions(**options)
-    await world.ask(at, lambda api: api.objects.put(key, Value(body=body), None, asked, 5.0))
+    value = Value(body=body, modified_at_ms=world.node(at).wall_ms())
+    await world.ask(at, lambda api: api.objects.put(key, value, None, asked, 5.0))
 
 
 async def touch(world, at, key, **options):

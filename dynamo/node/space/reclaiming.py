@@ -143,5 +143,6 @@ class Reclaiming(Part):
             victim = self._chosen.popleft()
             if missing_bytes or victim.until_ms <= by_ms:
                 batch.append(victim)
-                left_bytes -= victim.size_bytes or len(self._stores.objects.get(victim.key) or b"")
+                size_bytes = victim.size_bytes or len(self._stores.objects.get(victim.key) or b"")
+                left_bytes -= max(size_bytes, SMALL_BYTES)
         return batch
