@@ -92,6 +92,7 @@ class RegionGreeter:
         self._program = program
         self._unfit = unfit
         self._has_tls = has_tls
+        self._marks_said: dict[NodeId, int] = {}  # in the last hello, by the name dialled
 
     def refusal(self, region: RegionId, node: str, name: str = "that region") -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
@@ -148,6 +149,7 @@ class RegionGreeter:
     def hello(self, wanted: NodeId) -> bytes:
         """The dialler's frame."""
         name, slot = wanted.split("/")
+        self._marks_said[wanted] = self._facts.marks.own
         return self._frame("region", self._facts.book.named(name) or RegionId(""), int(slot))
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> Process:
@@ -176,8 +178,9 @@ class RegionGreeter:
         region = book.named(name) or RegionId("")
         is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
         is_for_good = reason in (_REMOVED.format(name, book.name), _RESTORED.format(book.name))
-        # A node that is starting may not have heard the marks yet.
-        if is_for_good and (is_proven or not self._has_tls) and not self._unfit():
+        # A starting node may not have heard the marks yet, and a newer mark may overtake a hello.
+        is_current = not self._unfit() and self._marks_said.get(wanted) == self._facts.marks.own
+        if is_for_good and is_current and (is_proven or not self._has_tls):
             self.expulsions[region] = reason
         return HandshakeRefused(reason)
 

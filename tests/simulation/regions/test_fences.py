@@ -10,6 +10,7 @@ from dynamo.errors import BadRequest, NotReady
 from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 from tests.simulation.regions.stories import a_region_returns_on_old_disks
+from tests.simulation.support.links import Cut
 from tests.simulation.support.world import until
 from tests.simulation.test_copies import detach
 
@@ -114,3 +115,24 @@ def test_one_region_that_goes_its_own_way_does_not_stop_two_others():
         await globe.put("eu1", KEY, "crosses to us")
 
     on_globe(story, CALM)
+
+
+def test_a_hello_that_a_newer_mark_overtakes_fences_nothing():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        eu1, us1 = globe.worlds["eu"].node("eu1"), globe.worlds["us"].node("us1")
+        for number in range(40):  # their collection raises the marks
+            await globe.put("eu2", cart(f"k{number}"), "v", ttl_s=1 + number)
+        await until(lambda: us1.view.regions.marks.own > 1, within_s=30)
+        for _ in range(6):
+            globe.cut("eu", "us", Cut.REFUSE)
+            globe.held["eu1"] = []
+            globe.heal("eu", "us")
+            await asyncio.sleep(2.5)
+            globe.release("eu1")
+            for _ in range(40):
+                await asyncio.sleep(0.05)
+                assert not eu1.view.regions.fenced
+
+    on_globe(story)
