@@ -7,6 +7,9 @@ import pytest
 
 from dynamo.config import ClusterConfig
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Remove, Update
+from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
 from tests.benchmarks.sessions import visit
@@ -30,6 +33,7 @@ UNREPAIRED = Options(
     ),
 )
 KEY = key_of("k")
+SET = Key(b"redis", b"0", b"s")
 ONE = RequestOptions(r=1, w=1, dw=1)
 
 
@@ -84,6 +88,29 @@ def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_cloc
         token = await put(world, "n2", b"second", await put(world, "n1", b"first"))
         await world.calm()
         assert await shown(world, "n1", token) == [b"second"]
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewhere():
+    async def change(world, at, operation, token):
+        async def request(api):
+            session = api.objects.session(token)
+            await api.datatypes.change(SET, Update((operation,)), ONE, 5.0, None, session)
+            return session.token()
+
+        return await world.ask(at, request)
+
+    async def scenario(world):
+        await world.start_all()
+        await cut_off(world, "n1")
+        token = await change(world, "n1", Add(Kind.SET, (b"apple",)), "new")
+        await world.calm()
+        await asyncio.sleep(5)
+        assert holders(world, SET) == {"n1"}
+        await change(world, "n2", Remove(Kind.SET, (b"apple",)), token)
+        found = await world.ask("n1", lambda api: api.datatypes.read(SET, RequestOptions(r=3), 5.0))
+        assert found.content is None
 
     in_world(1, UNREPAIRED, scenario)
 
