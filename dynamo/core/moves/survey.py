@@ -62,7 +62,8 @@ class Progress:
 def encode_progress(progress: Progress) -> bytes:
     """A node's progress in msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
-    return msgspec.msgpack.encode(told | {"seat": progress.seat.packed()})
+    told |= {"seat": progress.seat.packed(), "failing": sorted(progress.failing)}
+    return msgspec.msgpack.encode(told)
 
 
 def decode_progress(data: bytes) -> Progress:
