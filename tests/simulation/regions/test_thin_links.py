@@ -102,6 +102,24 @@ def test_a_large_key_that_changes_faster_than_it_crosses_still_arrives():
 
 
 @pytest.mark.slow
+def test_a_large_key_that_changes_between_short_cuts_still_arrives():
+    async def story(globe):
+        await narrowed(globe)
+        for number in range(10):
+            context = (await globe.read("eu1", LARGE))[1]
+            await globe.put("eu1", LARGE, f"{number:<1500000}", context)
+            await asyncio.sleep(7)
+            if globe.holders(LARGE, ["us"]):
+                return
+            globe.cut("eu", "us", Cut.REFUSE)
+            await asyncio.sleep(1)
+            globe.heal("eu", "us")
+        pytest.fail("the link has carried four times its size")
+
+    on_globe(story, BRIEF)
+
+
+@pytest.mark.slow
 def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(monkeypatch):
     monkeypatch.setattr("tests.simulation.support.world.LEVEL_MAX", 3)
 

@@ -14,6 +14,7 @@ Why an old state cannot arrive after a collection (`node/tombstones/collector.py
 """
 
 import asyncio
+import math
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -37,6 +38,9 @@ LEVEL: Final = RegionPiece.level
 
 PIECES_MAX: Final = 32
 """Of one state, on their way at once."""
+
+RESUME_S: Final = 0.5
+"""The pause before an interrupted transfer tries to go on."""
 
 KEPT_S: Final = 300.0
 """How long the receiver keeps an incomplete state after its last piece."""
@@ -65,18 +69,35 @@ class Transfer:
         self._state = state
         self._offset = 0
         self._problems: list[str] = []
+        self._advanced_s = -math.inf
         self._recorded_s = around.clock_s()
         around.stores.watch.removed_key(first.key)
 
     async def run(self, *, is_paced: bool) -> bool:
-        """Send the state until its quorum has it. False if another node is sending the key.
+        """Send the state until its quorum has it.
+
+        After a short cut it goes on with the same state, since a newer one would begin anew.
+        Returns False if another node is sending the key, or the earlier pieces are gone.
 
         Raises:
-            DynamoError: a piece has failed.
+            DynamoError: a piece has failed, and no new one has arrived for one wait.
         """
-        if (assembled := await self._send(self._first)).is_taken:
+        around = self._around
+        while True:
+            try:
+                return await self._send_rest(is_paced)
+            except DynamoError:
+                until_s = self._advanced_s + settle_s(around.stragglers_s_max)
+                if not self.is_wanted or around.clock_s() + RESUME_S > until_s:
+                    raise
+            await asyncio.sleep(RESUME_S)
+
+    async def _send_rest(self, is_paced: bool) -> bool:
+        assembled = await self._send(self._first)
+        if assembled.is_taken or (self.arrived_bytes and not assembled.size_bytes):
             return False
-        self._offset = self.arrived_bytes = min(max(assembled.size_bytes, 0), len(self._state) - 1)
+        self._offset = min(max(assembled.size_bytes, 0), len(self._state) - 1)
+        self.arrived_bytes, self._problems = max(self.arrived_bytes, self._offset), []
         await asyncio.gather(*(self._send_pieces(is_paced) for _ in range(PIECES_MAX)))
         if self._problems:
             raise NotReady(self._problems[0])
@@ -97,7 +118,8 @@ class Transfer:
             except DynamoError as error:
                 self._problems.append(str(error))
                 return
-            self.arrived_bytes = max(self.arrived_bytes, offset + len(data))
+            if offset + len(data) > self.arrived_bytes:
+                self.arrived_bytes, self._advanced_s = offset + len(data), around.clock_s()
             if is_paced:
                 await around.pause_after([data])
 
