@@ -1,6 +1,7 @@
 """Counters that all sites increment and reset. Each increment is a power of 4, so sums name them.
 
-counted   an acknowledged increment counts once, unless a reset has seen it
+counted   an acknowledged increment counts once, unless a reset has seen it; on small disks,
+          unless it is concurrent with one
 reset     one that a reset has seen does not count, nor one that was refused
 """
 
@@ -74,6 +75,9 @@ class Counters(Application):
         history, is_gone = self._history, not increment.may_count
         may_be_gone = not increment.is_acknowledged
         for reset, seen in resets:
+            # A node that is short of space keeps no record of a reset (docs/data-types.md).
+            if self._plan.disk_bytes and reset.may_count:
+                may_be_gone |= not history.must_know(increment, reset)
             if seen is not None:
                 is_gone |= item in seen
             elif reset.may_count:
