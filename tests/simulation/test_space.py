@@ -213,6 +213,31 @@ def test_an_extension_that_another_replica_has_keeps_the_key(is_typed):
         assert await shown(world, "n1", key("plain")) == ([] if is_typed else [BODY])
 
 
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_an_extension_that_a_slow_majority_has_keeps_the_key(is_frozen):
+    @story(NO_REPAIR)
+    async def _(world):
+        for name in ("k", "expires"):
+            await put(world, "n1", key("plain", name), ttl_s=15, w=3)
+        await only(world, "n2", "n3")
+        assert await touch(world, "n2", key("plain"), ttl_s=1000)
+        await only(world, *world.names)
+        await asyncio.sleep(15)
+        world.machines["n1"].disk.full = True
+        if is_frozen:
+            world.freeze("n2")
+            world.freeze("n3")
+            await asyncio.sleep(1.6)
+            world.thaw("n2")
+            world.thaw("n3")
+        else:
+            for name in ("n2", "n3"):
+                world.network.link(name, "n1").base_s = 0.6
+        await replaced(world)
+        await asyncio.sleep(3)
+        assert await shown(world, "n2", key("plain")) == [BODY]
+
+
 def test_an_extension_that_only_an_absent_node_has_is_lost_whole():
     @story(NO_REPAIR)
     async def _(world):

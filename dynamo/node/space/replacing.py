@@ -4,7 +4,8 @@ A value is never dropped under its clock, so equal clocks still mean equal state
 an ordinary delete with a dot of its own, which every release can merge, repair and collect.
 
 1. The other primaries that answer tell their clocks, and what this node lacks is fetched. The key
-   is judged by the merge, so an extension that any of them has keeps it.
+   is judged by the merge, so an extension that any of them has keeps it. A slow primary is left
+   out only if the rest are a majority.
 2. The tombstone covers exactly that merge, and hides what its values hid (`core/deaths.py`). A
    write that it has not seen survives it, except to a data type in a bucket with eviction.
 3. It goes into the own copy and hints, which shrink, so a full disk takes it. Then the other
@@ -16,7 +17,7 @@ What is fetched is never stored or sent, so no old value gets past the proof for
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -25,7 +26,7 @@ from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.codec import decode_siblings, encode_siblings
 from dynamo.core.conflicts import is_live
 from dynamo.core.deaths import death_ms, is_dead, tombstone_for
-from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId
+from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId, decode_key
 from dynamo.core.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError, PeerError
 from dynamo.node.calls import call, call_all, held_clock
@@ -37,7 +38,7 @@ from dynamo.rpc.messages.replicas import Held, ReplicaGet, ReplicaPut
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
-"""A node that does not tell a clock in time is absent for so long. Writes may be waiting."""
+"""A node that does not tell a clock in time is asked last for so long. Writes may be waiting."""
 
 _T = TypeVar("_T")
 
@@ -76,6 +77,8 @@ class Replacing:
         by_ms, commits = self._victims.expired_by_ms(), _Commits()  # before the others are asked
         clocks = await asyncio.gather(*(self._clocks_of(victim.key) for victim in victims))
         for victim, theirs in zip(victims, clocks, strict=True):
+            if theirs is None:
+                continue
             with suppress(DynamoError):  # a disk or a peer; the next pass finds the key again
                 merged = await self._merged(victim.key, theirs)
                 state = encode_siblings(merged)
@@ -87,11 +90,29 @@ class Replacing:
         view = self._view
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
-    async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes]:
+    async def _clocks_of(self, key: bytes) -> dict[NodeId, bytes] | None:
+        """Those of the other primaries; None if too few of the reachable ones have told theirs."""
+        now_s, others = self._host.clock_s(), self._others(key)
+        quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
+        clocks = await self._ask(quick, key, min(self._timeout_s, ASK_S_MAX))
+        if not self._are_enough(key, clocks.keys()):
+            slow = [node for node in self._others(key) if node not in clocks]
+            clocks |= await self._ask(slow, key, self._timeout_s)
+        return clocks if self._are_enough(key, clocks.keys()) else None
+
+    def _are_enough(self, key: bytes, told: Set[NodeId]) -> bool:
+        """Whether these nodes and this one are a majority of the primaries, or all in reach."""
+        view = self._view
+        properties = view.properties.of(decode_key(key)[:2])
+        if properties is None or told >= {*self._others(key)}:
+            return True
+        preference = view.preference_list(key, properties.n_val)
+        sets = preference.sets or [{*preference.primaries}]
+        return all(2 * len(nodes & {view.me, *told}) > len(nodes) for nodes in sets)
+
+    async def _ask(self, nodes: list[NodeId], key: bytes, timeout_s: float) -> dict[NodeId, bytes]:
         host, request = self._host, ReplicaGet(key, "", True)
-        asked = [n for n in self._others(key) if self._silent_until_s.get(n, 0) <= host.clock_s()]
-        timeout_s = min(self._timeout_s, ASK_S_MAX)
-        replies = await call_all(host.send, dict.fromkeys(asked, request), timeout_s)
+        replies = await call_all(host.send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
                 self._silent_until_s[node] = host.clock_s() + SILENT_S
