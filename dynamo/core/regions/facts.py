@@ -96,6 +96,7 @@ class RegionFacts:
 
     Attributes:
         received_ms: this region has all that another has acknowledged before this instant.
+        clock_ahead_ms: another region's time was ahead by at least so much; behind if negative.
         fenced: the prefixes that take no writes, with the reasons (`fences.py`).
     """
 
@@ -103,6 +104,7 @@ class RegionFacts:
         self.book = Book()
         self.marks = Marks()
         self.received_ms: dict[RegionId, int] = {}
+        self.clock_ahead_ms: dict[RegionId, int] = {}
         self.fences = Fences()
         self.fenced: Mapping[bytes, str] = {}
         self._answering: set[RegionId] = set()
@@ -184,6 +186,12 @@ class RegionFacts:
             return at_ms
         received = (self.received_ms.get(region, 0) - SETTLED_MS for region in book.others(share))
         return max(min([at_ms, *received]), 0)
+
+    def behind_ms(self, key: bytes) -> int:
+        """How much later than here a key expires in the last region of its share."""
+        share = self.book.share_of(key)
+        others = self.book.others(share) if share else ()
+        return max([0, *(-self.clock_ahead_ms.get(region, 0) for region in others)])
 
     def sealed_by(self, seal: bytes) -> list[bytes]:
         """The inner actors that nodes of this region have drawn under a seal."""

@@ -96,6 +96,7 @@ class Pinging:
         # Its clock was read at some time during the ping, so a slow link shows no difference.
         least_ms = pong.now_ms - around.cluster_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
+        facts.clock_ahead_ms[region] = heard.clock_ahead_ms or 0
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
         shares = (one for one in around.book.shares.values() if region in one.among)
         is_agreed = all(heard.terms.get(one.origin) == around.terms(one) for one in shares)

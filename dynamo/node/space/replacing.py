@@ -134,6 +134,7 @@ class Replacing:
 
     def _may_go(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
         at_ms = death_ms(state)
+        by_ms -= self._view.regions.behind_ms(victim.key)
         if at_ms is not None and at_ms <= max(by_ms, 0):
             return True
         return (

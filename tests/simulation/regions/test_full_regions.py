@@ -75,6 +75,26 @@ def test_a_member_that_was_removed_stays_removed_when_its_expired_set_makes_way(
     on_globe(story, ALONE, excused=FULL)
 
 
+def test_a_region_whose_clocks_are_ahead_replaces_no_value_that_lives_in_the_other():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        eu = globe.worlds["eu"]
+        for name in eu.names:
+            eu.set_clock(name, 60_000)
+        await asyncio.sleep(10)
+        await globe.put("us1", cart("k"), LARGE.decode(), ttl_s=20)
+        await globe.wait("us", "eu")
+        for disk in disks(globe, "eu"):
+            disk.full = True
+        await asyncio.sleep(10)
+        assert await globe.shown("us1", cart("k")) == {LARGE.decode()}
+        globe.cut("eu", "us")
+        await until(lambda: eu.counted()["expired_keys_replaced"], within_s=20)
+
+    on_globe(story, ALONE, excused=FULL)
+
+
 def test_a_key_that_one_region_evicts_goes_in_all():
     types = {CARTS: {"eviction": "allkeys-random"}}
 
