@@ -19,6 +19,7 @@ class Moment(NamedTuple):
         deletes_win: a delete also ends concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is of another region, whose claims are no rivals.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
+        is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
     """
 
     now_ms: int
@@ -28,3 +29,4 @@ class Moment(NamedTuple):
     deletes_win: bool = False
     is_remote: Callable[[Actor], bool] = lambda _actor: False
     is_space_short: bool = False
+    is_ordered: bool = False
