@@ -13,6 +13,8 @@ What a seed draws is in `plans`, what then happens and is judged in `trial`.
 
 With --regions, a seed draws several clusters that are linked (`regions/trial.py`). Every second of
 those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
+
+With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 """
 
 import argparse
@@ -21,20 +23,31 @@ import math
 import sys
 import time
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
+from tests.simulation.features.table import FEATURES
 from tests.simulation.outages import trial as of_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
+from tests.simulation.support.plans import draw_for
 from tests.simulation.support.trial import Result
 
 
-def run(seed: int, *, regions: bool = False, keep_all: bool = False) -> Result:
+def run(
+    seed: int, *, regions: bool = False, only: str | None = None, keep_all: bool = False
+) -> Result:
     """Everything of one seed, in the kind of world that it stands for."""
+    if only:
+        result = of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
+        return replace(result, replay=_replay_of(seed, regions=False, only=only))
     if seed % 2 == 1 if regions else seed % 4 == 3:
         return of_outages.run(seed, regions=regions, keep_all=keep_all)
     return (of_regions if regions else of_cluster).run(seed, keep_all=keep_all)
+
+
+def _replay_of(seed: int, *, regions: bool, only: str | None) -> str:
+    return of_outages.replay_of(seed, regions=regions) + f" --only {only}" * bool(only)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -44,6 +57,7 @@ class Campaign:
     Attributes:
         first_seed: of them; they are consecutive.
         regions: whether they draw linked clusters.
+        only: the one feature that has clients, if not all have.
         seeds: how many.
         cpu_s: what they took.
         virtual_s: how long their worlds lasted.
@@ -54,6 +68,7 @@ class Campaign:
 
     first_seed: int
     regions: bool = False
+    only: str | None = None
     seeds: int = 0
     cpu_s: float = 0.0
     virtual_s: float = 0.0
@@ -68,10 +83,10 @@ class Campaign:
             seed = self.first_seed + self.seeds
             self.seeds += 1
             try:
-                result = run(seed, regions=self.regions)
+                result = run(seed, regions=self.regions, only=self.only)
             except Exception as error:
                 notes = getattr(error, "__notes__", [])[0 if trace else -1 :]
-                replay = f"replay: {of_outages.replay_of(seed, regions=self.regions)}"
+                replay = f"replay: {_replay_of(seed, regions=self.regions, only=self.only)}"
                 self.failures.append("\n".join([f"{error!r}", *notes, replay]))
             else:
                 self._add(result, trace=trace)
@@ -104,13 +119,14 @@ def main() -> None:
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
+    parser.add_argument("--only", choices=FEATURES, help="the clients of this feature alone")
     asked = parser.parse_args()
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
     if asked.seed is not None:
-        result = run(asked.seed, regions=asked.regions, keep_all=asked.trace)
+        result = run(asked.seed, regions=asked.regions, only=asked.only, keep_all=asked.trace)
         sys.stdout.write((result.trace if asked.trace else result.digest) + "\n")
         sys.exit(str(result) if result.violations else 0)
-    campaign = Campaign(first_seed=asked.first_seed, regions=asked.regions)
+    campaign = Campaign(first_seed=asked.first_seed, regions=asked.regions, only=asked.only)
     cpu_s = math.inf if asked.seeds else asked.seconds
     campaign.run(cpu_s, trace=asked.trace, seeds_max=asked.seeds or math.inf)
     for failure in campaign.failures:

@@ -19,6 +19,7 @@ from dynamo.config import ClusterConfig, NodeConfig
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from tests.simulation.features.table import FEATURES
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.datatypes import keys_in
 from tests.simulation.support.full_disks import FULL_IN_MOVE
@@ -77,6 +78,7 @@ class Plan:
         sought_keys: those of the clients that query; likewise.
         accidents: the mistakes that operators make.
         commands: what Redis clients do.
+        features: the classes of further clients, out of `FEATURES`.
     """
 
     options: Options
@@ -91,6 +93,7 @@ class Plan:
     sought_keys: Sequence[str] = ()
     accidents: Sequence[str] = ()
     commands: Commands = field(default_factory=Commands)
+    features: Sequence[type] = ()
 
     @property
     def has_losses(self) -> bool:
@@ -107,7 +110,7 @@ class Plan:
         return unnoticed.isdisjoint([*self.troubles.kinds, *self.accidents])
 
 
-def draw(seed: int) -> Plan:
+def draw(seed: int, features: Mapping[str, type] = FEATURES) -> Plan:
     """What a seed stands for."""
     plan, rng = _draw_members(seed), random.Random(f"{seed}/accidents")
     if seed >= NAMED_SEEDS:
@@ -137,7 +140,29 @@ def draw(seed: int) -> Plan:
     if seed >= NAMED_SEEDS and (not plan.has_losses or plan.losses_are_noticed):
         plan = _with_commands(random.Random(f"{seed}/commands"), plan)
         plan = _with_sorted_sets(random.Random(f"{seed}/sorted sets"), plan)
+    for name, feature in features.items() if plan.commands.styles else ():
+        if (rng := random.Random(f"{seed}/feature {name}")).random() < feature.share:
+            plan = feature.adapt(replace(plan, features=[*plan.features, feature]), rng)
     return plan
+
+
+def draw_for(seed: int, feature: type) -> Plan:
+    """A world of the swarm with at most five nodes, in which only one feature has clients."""
+    rng = random.Random(f"{seed}/one feature")
+    while True:
+        plan = draw(rng.randrange(NAMED_SEEDS, 2**32), {})
+        if plan.commands.styles and plan.options.nodes <= 5:
+            break
+    plan = replace(
+        plan,
+        mix=replace(plan.mix, clients=0),
+        visits=Visits(),
+        datatype_keys=(),
+        sought_keys=(),
+        commands=replace(plan.commands, styles=()),
+        features=[feature],
+    )
+    return feature.adapt(plan, rng)
 
 
 def _with_machines(rng: random.Random, options: Options) -> Options:

@@ -123,6 +123,7 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     excused = BAD_DISK_ERRORS if bad_disks else frozenset[str]()
     if "scan" in plan.commands.styles:  # a node that has just joined may not list yet
         excused |= {"a list could not be made"}
+    excused = excused.union(*(feature.excused for feature in plan.features))
     return in_world(seed, options, lambda world: _run(world, seed, plan), excused=excused)
 
 
@@ -143,6 +144,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     seekers = Seekers(world, plan.sought_keys, quorums_meet=quorums_meet)
     commands = RedisClients(world, plan.commands)
     scripts = ScriptClients(world, plan.commands)
+    features = [feature(world, plan) for feature in plan.features]
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s
@@ -155,6 +157,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         group.create_task(commands.run(until_s))
         group.create_task(scripts.run(until_s))
         group.create_task(accidents.run(until_s))
+        for feature in features:
+            group.create_task(feature.run(until_s))
         if plan.changes.bucket_types:
             group.create_task(operators.run(until_s))
         for number in range(plan.mix.clients):
@@ -165,19 +169,25 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     assert not accidents.wrongs(), accidents.wrongs()
     await reshaper.finish()
     await world.all_well()
-    of_redis = commands.keys + scripts.keys
+    of_redis = commands.keys + scripts.keys + [key for one in features for key in one.keys]
     violations = await _quiet(world, plan, of_redis) or await _judge(world, plan, history)
     violations = history.violations + operators.broken_rules() + _of_moves(world, plan) + violations
     violations = visitors.violations + (violations or visitors.broken_rules())
     violations = violations or datatypes.broken_rules(held_in_the_end)
     violations = violations or await seekers.broken_rules()
     violations = violations or await commands.broken_rules() or await scripts.broken_rules()
+    for feature in () if violations else features:
+        await feature.judge()
+        violations += feature.violations
     if plan.options.settings.queued_bytes_max > QUEUED_BYTES_MAX:  # or it is overloaded
         violations = violations or world.service.broken_rules()
     if not violations and plan.options.settings.tombstone_collection:
         violations = await _collected(world, plan, visitors, of_redis)
         violations = violations or await _judge(world, plan, history)
         violations += visitors.broken_rules() + datatypes.broken_rules(held_in_the_end)
+        for feature in () if violations else features:
+            await feature.judge_collected()
+            violations += feature.violations
     if not violations and BOTH_SIDES in plan.accidents:
         wrongs = await remove_on_both_sides(world, map(key_of, plan.mix.keys))
         violations = [Violation(rule="sides", key="*", text=text) for text in wrongs]
@@ -197,6 +207,7 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
         + seekers.counts
         + commands.counts
         + scripts.counts
+        + sum((feature.counts for feature in features), Counter())
         + accidents.counts
         + world.service.counts,
         troubles=nemesis.counts.total(),

@@ -1,0 +1,64 @@
+"""What the clients of one feature need in order to take part in the swarm.
+
+A subclass in `table.py` works in some of the worlds that have Redis clients. In those, most clocks
+are right, and a node that has lost data knows it.
+"""
+
+import asyncio
+from collections import Counter
+
+from tests.simulation.support.checks import Violation
+from tests.simulation.support.redis_clients import Error, send
+
+
+class FeatureClients:
+    """Clients of one feature, with the rules for what they are told.
+
+    Attributes:
+        share: of the worlds with Redis clients in which they work.
+        excused: errors that nodes may log because of them.
+        keys: each `Key` whose replicas must become equal before `judge` is called.
+        counts: what happened, by names that the swarm prints.
+    """
+
+    share = 0.3
+    excused = frozenset()
+
+    def __init__(self, world, plan):
+        self.world, self.plan, self.rng = world, plan, world.rng(type(self).__name__)
+        self.keys, self.counts, self.violations = [], Counter(), []
+
+    @classmethod
+    def adapt(cls, plan, rng):
+        """The plan with the settings that these clients need."""
+        return plan
+
+    async def run(self, until_s):
+        """Work amid the faults until then, by the loop's clock."""
+        raise NotImplementedError
+
+    async def judge(self):
+        """Apply the rules that need the end. All is well again, and the replicas are equal."""
+
+    async def judge_collected(self):
+        """Apply those for the time after the tombstones are collected, if the world does that."""
+
+    async def send(self, kind, *commands, node=None):
+        """The replies of any node to a pipeline. Enough of each `kind` must be answered."""
+        world, node = self.world, node or self.rng.choice(self.world.names)
+        began_s, replies = world.loop.time(), await send(world, node, *commands)
+        failure = next((reply for reply in replies if isinstance(reply, Error)), None)
+        if kind:
+            world.service.note(kind, node, began_s, failure)
+        world.trace.note(f"{commands!s:.300} at {node} from {began_s:.6f}: {replies!s:.300}")
+        return replies
+
+    async def repeat(self, step, until_s, pause_s):
+        """Take one step after the other, with pauses of that mean."""
+        while self.world.loop.time() < until_s:
+            await asyncio.sleep(self.rng.expovariate(1.0) * pause_s)
+            await step()
+
+    def broken(self, rule, key, text):
+        """Report a violation."""
+        self.violations.append(Violation(rule=rule, key=key, text=text))

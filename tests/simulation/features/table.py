@@ -1,0 +1,3 @@
+"""The features that bring their own clients and rules to the swarm (`clients.py`), by name."""
+
+FEATURES = {}
