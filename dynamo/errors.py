@@ -225,6 +225,19 @@ class NotReady(RequestError):
     definite = True
 
 
+class ChunksMissing(NotReady):
+    """Chunks of a large collection are not at this node, or are damaged."""
+
+    def __init__(
+        self,
+        message: str = "a part of this large collection is not at this node yet; try again",
+        *,
+        ids: tuple[bytes, ...] = (),
+    ) -> None:
+        super().__init__(message)
+        self.ids = ids
+
+
 class PlacementPassed(RequestError):
     """The key's replicas have changed since the placement that the request was made with."""
 

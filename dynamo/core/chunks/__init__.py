@@ -1,0 +1,1 @@
+"""Large collections: trees of immutable chunks, which are named by their hashes."""

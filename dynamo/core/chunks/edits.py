@@ -1,0 +1,95 @@
+"""Changes a trie by making new chunks on the paths to the changed keys.
+
+The shape of a trie follows from its items alone: those that fit a leaf together are one, and all
+others branch at the first digit in which they differ. So replicas with equal members have equal
+chunks, in whichever order they were written.
+"""
+
+from collections.abc import Mapping
+from os.path import commonprefix
+from typing import Final, TypeAlias
+
+from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.trie import Trie, items_from
+
+_ITEM_BYTES: Final = 4  # of the encoding, beside key and value
+
+_Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
+_Slots: TypeAlias = dict[str, Trie]
+
+
+def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) -> Trie:
+    """The trie with these keys and values; None removes a key. Raises as `Forest.load`."""
+    if not changes:
+        return trie
+    top: _Slots = {"": trie}
+    waiting = [(top, "", _in_order(changes))]
+    branches: list[tuple[_Slots, str, str, _Slots]] = []
+    while waiting:
+        parent, digit, edits = waiting.pop()
+        chunk = forest.load(ref.id) if (ref := parent.get(digit)) else LeafChunk({})
+        slots: _Slots = {}
+        if isinstance(chunk, LeafChunk):
+            items = _applied(chunk.items, edits)
+            if (size_bytes := _size_bytes(items)) <= forest.leaf_bytes or len(items) == 1:
+                parent[digit] = _leaf(forest, items, size_bytes)
+                continue
+            edits = _in_order(items)
+            path = _common(edits[0][0], edits[-1][0])
+        elif edits[0][0].startswith(chunk.path) and edits[-1][0].startswith(chunk.path):
+            path, slots = chunk.path, dict(chunk.slots)
+        else:
+            path = _common(_common(chunk.path, edits[0][0]), edits[-1][0])
+            slots = {chunk.path[len(path)]: ref}
+        branches.append((parent, digit, path, slots))
+        groups: dict[str, list[_Edit]] = {}
+        for edit in edits:
+            groups.setdefault(edit[0][len(path) : len(path) + 1], []).append(edit)
+        waiting += [(slots, below, group) for below, group in groups.items()]
+    for parent, digit, path, slots in reversed(branches):  # children before their parents
+        parent[digit] = _branch(forest, path, slots)
+    return top[""]
+
+
+def _in_order(changes: Mapping[bytes, bytes | None]) -> list[_Edit]:
+    return [(path_of(key), key, changes[key]) for key in sorted(changes)]
+
+
+def _common(one: str, other: str) -> str:
+    return commonprefix([one, other])  # noqa: RUF071  these are no paths of files
+
+
+def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:
+    items, is_sorted = dict(old), True
+    for _, key, value in edits:
+        if value is None:
+            items.pop(key, None)
+        else:
+            is_sorted = is_sorted and key in items
+            items[key] = value
+    return items if is_sorted or not old else dict(sorted(items.items()))
+
+
+def _size_bytes(items: dict[bytes, bytes]) -> int:
+    return sum(map(len, items)) + sum(map(len, items.values())) + _ITEM_BYTES * len(items)
+
+
+def _leaf(forest: Forest, items: dict[bytes, bytes], size_bytes: int) -> Trie:
+    return forest.make(LeafChunk(items), len(items), size_bytes) if items else None
+
+
+def _branch(forest: Forest, path: str, slots: _Slots) -> Trie:
+    left: dict[str, Ref] = {}
+    count = size_bytes = 0
+    for digit in sorted(slots):
+        if (child := slots[digit]) is not None:
+            left[digit] = child
+            count += child.count
+            size_bytes += child.size_bytes
+    if len(left) < 2:
+        return next(iter(left.values()), None)
+    if size_bytes > forest.leaf_bytes:
+        return forest.make(InnerChunk(path, left), count, size_bytes)
+    items = {key: value for child in left.values() for key, value in items_from(forest, child)}
+    return _leaf(forest, items, size_bytes)

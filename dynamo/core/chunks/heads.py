@@ -1,0 +1,90 @@
+"""The head of a large collection: a value that has the roots of tries in place of its members.
+
+Such a value has the content type `CHUNKED` and the state of a data type. Its body is an array of
+two: the `Tries` or nil for each life, and the usual body without the members of those lives.
+"""
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from dynamo.core.chunks.chunk import ChunkId, Ref
+from dynamo.core.codec import decode_siblings, decode_value
+from dynamo.core.siblings import Encoded, Siblings
+from dynamo.core.values import Value
+from dynamo.errors import CodecError
+
+CHUNKED: Final = "chunked"
+
+_MARK: Final = b"\x99" + msgspec.msgpack.encode(CHUNKED)  # follows a value's first length
+_MARK_AT: Final = slice(4, 4 + len(_MARK))
+_length_at = struct.Struct(">I").unpack_from
+
+
+class Tries(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The roots of one collection: its members, and an index that follows from them."""
+
+    members: Ref | None = None
+    index: Ref | None = None
+
+
+_decode_body = msgspec.msgpack.Decoder(tuple[list[Tries | None], msgspec.Raw]).decode
+
+
+def head_body(tries: Sequence[Tries | None], rest: bytes) -> bytes:
+    """The body of a head. `rest` is MessagePack."""
+    return msgspec.msgpack.encode((tries, msgspec.Raw(rest)))
+
+
+def split_head(body: bytes) -> tuple[list[Tries | None], bytes]:
+    """The inverse of `head_body`. It raises only `CodecError`."""
+    try:
+        tries, rest = _decode_body(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise CodecError(f"not the head of a large collection: {error}") from error
+    return tries, bytes(rest)
+
+
+def is_head(value: Value) -> bool:
+    """Whether a value refers to chunks. No client can write the state of a data type."""
+    return value.content_type == CHUNKED and bool(value.datatype_state) and not value.deleted
+
+
+def roots_of(encoded: bytes) -> list[ChunkId]:
+    """`roots_in` for encoded siblings. It decodes them only if one looks like a head."""
+    try:
+        at, end = 4 + _length_at(encoded)[0], len(encoded)
+        while at < end:
+            if encoded.startswith(_MARK, at + 8):
+                return roots_in(decode_siblings(encoded))
+            at += 4 + _length_at(encoded, at)[0]
+    except (struct.error, CodecError):
+        pass
+    return []
+
+
+def roots_in(state: Siblings) -> list[ChunkId]:
+    """The roots of all lives of all siblings, each once. A malformed value has none."""
+    roots: list[ChunkId] = []
+    for _, live in state.entries.values():
+        for value in live:
+            if value[_MARK_AT] == _MARK:
+                roots += [ref.id for ref in _refs_of(value)]
+    return roots and sorted(set(roots))
+
+
+def chunked_bytes(state: Siblings) -> int:
+    """About the size of a state's chunks. Siblings share most of theirs, so the largest counts."""
+    values = (value for _, live in state.entries.values() for value in live)
+    heads = (value for value in values if value[_MARK_AT] == _MARK)
+    return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)
+
+
+def _refs_of(encoded: Encoded) -> list[Ref]:
+    try:
+        tries = split_head(value.body)[0] if is_head(value := decode_value(encoded)) else []
+    except CodecError:
+        return []
+    return [ref for one in tries if one for ref in (one.members, one.index) if ref]

@@ -1,0 +1,96 @@
+"""Reads a trie of chunks. A trie is the reference to its root, or None if it is empty.
+
+Nothing here is recursive, because keys that are prefixes of each other make a trie deep.
+All functions raise what `Forest.load` raises.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import islice
+from typing import TypeAlias
+
+from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref, path_of
+from dynamo.core.chunks.forest import ChunkSource, Forest
+
+Trie: TypeAlias = Ref | None
+_Pair: TypeAlias = tuple[bytes, bytes]
+
+
+def count_of(trie: Trie) -> int:
+    """The number of items."""
+    return 0 if trie is None else trie.count
+
+
+def value_at(forest: Forest, trie: Trie, key: bytes) -> bytes | None:
+    """The value of a key; None if it is missing."""
+    path = path_of(key)
+    while trie is not None:
+        if isinstance(chunk := forest.load(trie.id), LeafChunk):
+            return chunk.items.get(key)
+        trie = chunk.towards(path)
+    return None
+
+
+def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
+    """How many keys are lower than this one."""
+    path, count = path_of(key), 0
+    while trie is not None:
+        if isinstance(chunk := forest.load(trie.id), LeafChunk):
+            return count + bisect_left(list(chunk.items), key)
+        if not path[:-1].startswith(chunk.path):
+            return count + (trie.count if path > chunk.path else 0)
+        digit = path[len(chunk.path)]
+        count += sum([child.count for at, child in chunk.slots.items() if at < digit])
+        trie = chunk.slots.get(digit)
+    return count
+
+
+def items_from(forest: Forest, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
+    """The keys and values in order, without the first `rank`."""
+    waiting = [trie] if trie else []
+    while waiting:
+        if rank >= (ref := waiting.pop()).count:
+            rank -= ref.count
+        elif isinstance(chunk := forest.load(ref.id), LeafChunk):
+            yield from islice(chunk.items.items(), rank, None)
+            rank = 0
+        else:
+            waiting += reversed(chunk.slots.values())
+
+
+def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
+    """The keys that two tries do not have alike, in order. It skips the subtrees that both have."""
+    ours: list[Ref | _Pair] = [one] if one else []
+    theirs: list[Ref | _Pair] = [other] if other else []
+    while ours or theirs:
+        left, right = ours[-1] if ours else None, theirs[-1] if theirs else None
+        if left == right:
+            del ours[-1], theirs[-1]
+        elif isinstance(left, Ref) and not (isinstance(right, Ref) and right.count > left.count):
+            ours[-1:] = _parts(forest, left)
+        elif isinstance(right, Ref):
+            theirs[-1:] = _parts(forest, right)
+        else:
+            assert not isinstance(left, Ref)
+            yield (key := min(pair[0] for pair in (left, right) if pair))
+            if left and left[0] == key:
+                del ours[-1]
+            if right and right[0] == key:
+                del theirs[-1]
+
+
+def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) -> bool:
+    """Whether a trie has the chunk with this id and `path`. It reads only the chunks above it."""
+    while root != chunk_id:
+        above = source.load(root)
+        if isinstance(above, LeafChunk) or (child := above.towards(path)) is None:
+            return False
+        root = child.id
+    return True
+
+
+def _parts(forest: Forest, ref: Ref) -> Iterator[Ref | _Pair]:
+    """The items or children of a chunk, the last one first."""
+    if isinstance(chunk := forest.load(ref.id), LeafChunk):
+        return reversed(chunk.items.items())
+    return reversed(chunk.slots.values())

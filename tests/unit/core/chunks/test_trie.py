@@ -1,0 +1,54 @@
+"""A trie of chunks behaves as a sorted dictionary, and its shape follows from its items."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.chunks import trie
+from dynamo.core.chunks.chunk import children_of, decode_chunk
+from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.forest import ChunksInMemory, Forest
+from dynamo.core.chunks.heads import CHUNKED, roots_of
+from dynamo.core.codec import encode_siblings, encode_value
+from dynamo.core.siblings import EMPTY
+from dynamo.core.values import Value
+from tests.unit.core.chunks.building import chunked_hash
+
+KEYS = st.lists(st.sampled_from([0, 1, 16, 255]), max_size=3).map(bytes)
+CHANGES = st.dictionaries(KEYS, st.sampled_from([None, None, b"", b"a", b"b" * 30]), max_size=12)
+
+
+@given(st.lists(CHANGES, max_size=5), KEYS)
+def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
+    forest, root, items = Forest(ChunksInMemory(), 20), None, {}
+    for changes in batches:
+        old_root, old = root, items
+        root = edited(forest, root, changes)
+        items = {key: value for key, value in (old | changes).items() if value is not None}
+        assert root == edited(forest, None, items)
+        assert list(trie.items_from(forest, root, 2)) == sorted(items.items())[2:]
+        assert trie.value_at(forest, root, probe) == items.get(probe)
+        assert trie.count_below(forest, root, probe) == sum(key < probe for key in items)
+        differing = sorted({key for key, _ in old.items() ^ items.items()})
+        assert list(trie.differing_keys(forest, old_root, root)) == differing
+    for chunk_id, (data, _) in forest.made.items() if root else ():
+        is_reached = trie.reaches(forest, root.id, chunk_id, decode_chunk(data).path)
+        assert is_reached == (chunk_id in forest.made_under([root.id]))
+
+
+def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
+    forest, items = Forest(ChunksInMemory(), 20), {b"a" * length: b"" for length in range(1100)}
+    assert dict(trie.items_from(forest, edited(forest, None, items))) == items
+
+
+def test_the_roots_of_a_state_reach_all_its_chunks():
+    state, chunks = chunked_hash({b"%d" % at: b"text" for at in range(100)})
+    reached = roots_of(encode_siblings(state))
+    for chunk_id in reached:
+        reached += children_of(chunks[chunk_id])
+    assert len(chunks) > 16
+    assert sorted(reached) == sorted(chunks)
+
+
+def test_a_plain_object_with_the_content_type_of_a_head_has_no_roots():
+    value = Value(body=b"x", content_type=CHUNKED, expires_at_ms=5)
+    assert roots_of(encode_siblings(EMPTY.write(b"a" * 8, encode_value(value), {}, 0))) == []
