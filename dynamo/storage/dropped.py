@@ -23,11 +23,15 @@ class DroppedBuckets:
         self._renew = renew
         self._by_partition: dict[bytes, set[bytes]] = {}
         self._count = 0
+        self._last: tuple[bytes, ...] = ()  # what places in the last bucket begin with
 
     def add(self, place: bytes, key: bytes) -> None:
         """The object at a place is being dropped."""
-        buckets = self._by_partition.setdefault(place[:PARTITION_BYTES], set())
-        if (bucket := prefixes_of(key)[0]) not in buckets:
+        if place.startswith(self._last):
+            return
+        partition, bucket = place[:PARTITION_BYTES], prefixes_of(key)[0]
+        self._last = (partition + bucket,)
+        if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
             buckets.add(bucket)
             self._count += 1
             if self._count > BUCKETS_MAX:
@@ -42,4 +46,5 @@ class DroppedBuckets:
     def _start_anew(self) -> None:
         self._renew()
         self._by_partition.clear()
+        self._last = ()
         self._count = 0

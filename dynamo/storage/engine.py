@@ -116,6 +116,10 @@ class Engine(Protocol):
         """
         ...
 
+    def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
+        """`get` for each key, in less than half the time. All values must fit into memory."""
+        ...
+
     def scan(
         self,
         table: Table,

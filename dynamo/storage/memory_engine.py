@@ -173,6 +173,9 @@ class MemoryEngine:
     def get(self, table: Table, key: bytes) -> bytes | None:
         return self._disk.get(table, key)
 
+    def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
+        return [self.get(table, key) for key in keys]
+
     def scan(
         self,
         table: Table,

@@ -10,6 +10,7 @@ must not leave its key out.
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
@@ -183,9 +184,22 @@ class ObjectReader:
             StorageError: the disk cannot be read.
         """
         start, stop = _range_of(partition, b"", b"")
-        places = self._engine.keys(_TABLE, after or start, stop, limit + 1)
+        return self.places_between(next_place(after) if after else start, stop, limit)
+
+    def places_between(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        """As `places`, from the place `start` to before `stop`."""
+        places = self._engine.keys(_TABLE, start, stop, limit + 1)
         # A damaged place may be out of order, and must not lead backwards.
-        return [place for place in places if place > after][:limit]
+        return [place for place in places if place >= start][:limit]
+
+    def keys_at(self, places: Sequence[bytes]) -> list[bytes]:
+        """`key_of` for some places, in any order, without the keys that are lost."""
+        keys = [place[PARTITION_BYTES:] for place in places if len(place) < KEY_BYTES_MAX]
+        for place in places if len(keys) < len(places) else ():
+            with suppress(Corrupted):
+                if len(place) == KEY_BYTES_MAX and (key := self.key_of(place)):
+                    keys.append(key)
+        return keys
 
     async def key_at(self, place: bytes) -> bytes | None:
         """The key of a record. It is read only if its place does not tell; None if it is lost.

@@ -17,6 +17,7 @@ entry compares it with the object, and removes it if the object belongs elsewher
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import compress
 from typing import NamedTuple
 
 from dynamo.core.deaths import death_ms
@@ -140,6 +141,11 @@ class KeyList:
         """The operation that removes an entry."""
         return Delete(self._table, self._place(key))
 
+    def deletes_at(self, places: Sequence[bytes]) -> list[Delete]:
+        """The operations that remove the durable entries of the objects at some places."""
+        entries = self._engine.get_all(self._table, places) if self.held else ()
+        return [Delete(self._table, place) for place in compress(places, entries)]
+
     def _decoded(self, place: bytes, entry: bytes) -> Tombstone | None:
         """None if the entry is damaged."""
         is_cut = len(place) == KEY_BYTES_MAX
@@ -185,10 +191,11 @@ class TombstoneStore(KeyList):
     def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
         """Add the changes of the entries to their batch."""
         gone: list[tuple[bytes, KeyList | None]] = []  # places, with the list that each enters
+        unread: list[bytes] = []
         for change in changes:
             place, after = change.place, change.after
             if change.before is UNREAD:
-                batch += [one.delete(change.key) for one in (self, self.expiring) if one.has(place)]
+                unread.append(place)
                 gone.append((place, None))
                 continue
             at_ms = death_ms(after) if after else None
@@ -209,6 +216,8 @@ class TombstoneStore(KeyList):
                 batch.append(left.delete(change.key))
             if entered is not None or not (after or left is self):
                 gone.append((place, entered))
+        if unread:
+            batch += self.deletes_at(unread) + self.expiring.deletes_at(unread)
         return partial(self._queued, gone)
 
     def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:

@@ -142,6 +142,11 @@ class TreeIndex:
             near[key] = int.from_bytes(digest)
         return [near.get(key) or self.digest(key) or 0 for key in keys]
 
+    def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:
+        """As `digests`, for keys of one partition in any order."""
+        places = [place_in(partition, position_of(key), key) for key in keys]
+        return [*map(_digest, places, self._engine.get_all(_TABLE, places))]
+
     def is_right(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key is that of this state.
 
@@ -179,6 +184,13 @@ def entry_for(place: bytes, key: bytes, digest: int) -> Operation:
     if not digest:
         return Delete(_TABLE, place)
     return Put(_TABLE, place, seal(place, key, digest.to_bytes(_DIGEST_BYTES, "big")))
+
+
+def _digest(place: bytes, record: bytes | None) -> int:
+    try:
+        return int.from_bytes(unseal(place, _PREFIX_BYTES, record)[1]) if record else 0
+    except Corrupted:
+        return 0
 
 
 def _entry(place: bytes, record: bytes) -> Entry:

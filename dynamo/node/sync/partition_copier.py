@@ -19,9 +19,10 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
 from dynamo.node.sync.pulling import Pulling
-from dynamo.node.sync.streaming import Range, Streaming, range_to_stream
+from dynamo.node.sync.streaming import Streaming, range_to_stream
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.ranges import Range
 from dynamo.storage.trees import Trees
 
 

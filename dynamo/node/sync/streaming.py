@@ -8,7 +8,7 @@ and sends it in the same turn, as `pulling.py` requires.
 """
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError, ProtocolError
@@ -21,6 +21,7 @@ from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.ranges import Range
 from dynamo.storage.records import (
     PARTITION_BYTES,
     after_prefix,
@@ -38,13 +39,6 @@ PAGE_BYTES_MIN: Final = 64 * 1024
 
 _GAIN_MIN: Final = 1 / 16
 """Of a sample. A range that gains less on it is probably chance."""
-
-
-class Range(NamedTuple):
-    """The places of objects from `start` to before `stop`; b"": to the end of the table."""
-
-    start: bytes
-    stop: bytes
 
 
 def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:

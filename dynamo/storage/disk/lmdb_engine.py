@@ -94,7 +94,7 @@ class LmdbEngine:
             raise StartupError(f"the store in {path} cannot be opened: {error}") from error
         self._overlay = overlay = self._store.overlay
         self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
-        self.keys, self.may_hold = overlay.keys, overlay.may_hold
+        self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
         self._queue = CommitQueue(queued_bytes_max)

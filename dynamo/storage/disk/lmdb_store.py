@@ -8,7 +8,7 @@ import errno
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import islice, takewhile
+from itertools import islice, repeat, takewhile
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
@@ -134,10 +134,15 @@ class LmdbStore:
         except lmdb.Error as error:
             raise _unreadable(table, error) from error
 
-    def has(self, table: Table, key: bytes) -> bool:
-        """Whether a key has a value, which is not read."""
+    def get_all(self, table: Table, keys: Iterable[bytes]) -> list[bytes | None]:
+        """`get` for each key."""
+        with self._cursor(table, buffers=False) as cursor:
+            return [*map(cursor.get, keys)]
+
+    def count_held(self, table: Table, keys: Iterable[bytes]) -> int:
+        """How many of some keys have a value, which is not read."""
         with self._cursor(table) as cursor:
-            return bool(cursor.set_key(key))
+            return sum(map(cursor.set_key, keys))
 
     def read(self, table: Table, key: bytes, convert: Callable[[memoryview], _T]) -> _T | None:
         """What `convert` makes of a view of a value, or None."""
@@ -188,8 +193,8 @@ class LmdbStore:
         Without `values`, each value is b"".
         """
         with self._cursor(table, buffers=False) as cursor:
-            value = cursor.value if values else bytes
-            yield ((key, value()) for key in _keys_between(cursor, start, stop))
+            at_cursor = iter(cursor.value, None) if values else repeat(b"")
+            yield zip(_keys_between(cursor, start, stop), at_cursor, strict=False)
 
     def holds(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
         """For each start and stop, whether a key is between them."""

@@ -103,9 +103,10 @@ class Memtable:
         values = self.values[table]
         return ((key, values[key]) for key in self._orders[table].keys_from(start))
 
-    def changes(self, table: Table, start: bytes, stop: bytes) -> bool:
-        """Whether it has a change of a key from `start` to before `stop`."""
-        return next(self._orders[table].keys_from(start), stop) < stop
+    def changes(self, table: Table, start: bytes, stop: bytes | None) -> bool:
+        """Whether it has a change of a key from `start` to before `stop` (None: to the end)."""
+        first = next(self._orders[table].keys_from(start), None)
+        return first is not None and (stop is None or first < stop)
 
     def free_some(self) -> bool:
         """Free a run of a memtable that nobody reads any more; returns whether there was one."""

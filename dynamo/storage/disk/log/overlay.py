@@ -7,6 +7,7 @@ read takes the memtables first and looks into LMDB then. So it never sees a chec
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
 from dynamo.errors import StorageError
@@ -39,6 +40,14 @@ class Overlay:
                 return values[key]
         return self._store.get(table, key)
 
+    def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
+        """As `Engine.get_all`."""
+        memtables = self.memtables
+        found = self._store.get_all(table, keys)
+        for memtable in reversed(memtables):
+            found = [*map(memtable.values[table].get, keys, found)]
+        return found
+
     def reading(
         self, table: Table, key: bytes, convert: Callable[[bytes | memoryview], _T]
     ) -> Callable[[], _T | None]:
@@ -48,12 +57,6 @@ class Overlay:
                 value = memtable.values[table][key]
                 return (lambda: None) if value is None else partial(convert, memoryview(value))
         return partial(self._store.read, table, key, convert)
-
-    def _has(self, table: Table, key: bytes) -> bool:
-        for memtable in self.memtables:
-            if key in memtable.values[table]:
-                return memtable.values[table][key] is not None
-        return self._store.has(table, key)
 
     def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
         """As `Engine.keys`."""
@@ -86,12 +89,13 @@ class Overlay:
         room = sys.maxsize if bytes_max is None else bytes_max
         if limit <= 0:
             return found
-        memtables = self.memtables
+        memtables = [one for one in self.memtables if one.changes(table, start, stop)]
         with self._store.rows(table, start, stop, values=values) as stored:
+            if not memtables and bytes_max is None:
+                return [*islice(stored, limit)]
             rows: Iterable[Row] = stored
             for memtable in reversed(memtables):
-                if memtable.values[table]:
-                    rows = overlaid(memtable.rows(table, start), rows)
+                rows = overlaid(memtable.rows(table, start), rows)
             for key, value in rows:
                 if stop is not None and key >= stop:
                     break
@@ -133,11 +137,16 @@ class Overlay:
 
     def _count(self, batches: Sequence[Batch]) -> None:
         counts = self._counts
-        exists = {
-            (one.table, one.key): type(one) is Put
-            for batch in batches
-            for one in batch
-            if one.table in counts
-        }
-        for (table, key), is_there in exists.items():
-            counts[table] += is_there - self._has(table, key)
+        counted = [one for batch in batches for one in batch if one.table in counts]
+        for table in {one.table for one in counted}:
+            exists = {one.key: type(one) is Put for one in counted if one.table is table}
+            counts[table] += sum(exists.values()) - self._count_held(table, {*exists})
+
+    def _count_held(self, table: Table, keys: set[bytes]) -> int:
+        held = 0
+        for memtable in self.memtables:
+            values = memtable.values[table]
+            changed = [*filter(values.__contains__, keys)]
+            held += sum(values[key] is not None for key in changed)
+            keys.difference_update(changed)
+        return held + (self._store.count_held(table, keys) if keys else 0)

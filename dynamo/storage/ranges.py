@@ -1,0 +1,65 @@
+"""Drops a range of objects unread, in the order of the disk: a partition, or a bucket in one.
+
+Each page is one commit, with all that the other tables hold of its objects. So a drop can stop or
+crash after any page, and leaves a store that is consistent.
+"""
+
+from typing import Final, NamedTuple
+
+from dynamo.storage.engine import OnCommit
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_place
+from dynamo.storage.trees import Trees
+
+DROP_KEYS_MAX: Final = 256
+"""To drop so many takes the event loop about 1.5 ms."""
+
+
+class Range(NamedTuple):
+    """The places of objects from `start` to before `stop`; b"": to the end of the table."""
+
+    start: bytes
+    stop: bytes
+
+
+def range_of(prefix: bytes) -> Range:
+    """The places that begin with a prefix."""
+    return Range(prefix, after_prefix(prefix) or b"")
+
+
+class DroppedPage(NamedTuple):
+    """What `drop_page` did.
+
+    Attributes:
+        keys: how many are removed.
+        kept: how many stay, because they are being changed or are damaged.
+        rest: the range behind the page; None if the page is empty.
+    """
+
+    keys: int
+    kept: int
+    rest: Range | None
+
+
+def drop_page(objects: ObjectStore, trees: Trees, places: Range, on_done: OnCommit) -> DroppedPage:
+    """Drop the first durable objects of a range within one partition.
+
+    `on_done` is called once they are durably gone.
+
+    Raises:
+        Overloaded: too much waits for the disk; nothing was removed.
+        StorageError: the disk cannot be read.
+    """
+    partition = int.from_bytes(places.start[:PARTITION_BYTES])
+    # A removal needs free space too, and on a full disk only a small one may find it.
+    limit = DROP_KEYS_MAX if objects.has_room else 1
+    found = objects.places_between(places.start, places.stop or None, limit)
+    keys = objects.keys_at(found)
+    rows = zip(keys, trees.index.digests_in(partition, keys), strict=True)
+    digests = {key: digest for key, digest in rows if digest}
+    for key in keys if len(digests) < len(keys) else ():
+        if key not in digests:
+            trees.check_later(key, objects.get(key))
+    dropped = objects.drop(digests, on_done)
+    rest = Range(next_place(found[-1]), places.stop) if found else None
+    return DroppedPage(dropped, len(found) - dropped, rest)

@@ -1,0 +1,55 @@
+"""A range of objects is dropped page by page, and the hash trees follow."""
+
+import random
+
+import pytest
+
+from dynamo.core.ids import prefixes_of
+from dynamo.storage.engine import Table
+from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page, range_of
+from dynamo.storage.records import partition_prefix
+from tests.unit.storage.samples import A, B, Told, key, state
+from tests.unit.storage.test_trees import PARTITION, Opened
+
+INSIDE = [key(b"%d" % number, b"b") for number in range(DROP_KEYS_MAX + 9)] + [
+    key(b"k" * 600, b"b")
+]
+OUTSIDE = [key(b"k", b"a"), key(b"k", b"c")]
+BUCKET = range_of(partition_prefix(PARTITION) + prefixes_of(INSIDE[0])[0])
+
+
+async def filled():
+    opened = Opened()
+    await opened.load()
+    opened.store.merge_page([(name, state(A, b"v")) for name in INSIDE + OUTSIDE], Told())
+    await opened.barrier()
+    return opened
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_drop_takes_all_of_its_range_and_nothing_else(is_full):
+    opened, rest, dropped = await filled(), BUCKET, 0
+    opened.disk.full = is_full
+    while rest:
+        keys, _, rest = drop_page(opened.store, opened.trees, rest, told := Told())
+        assert await told.error() is None
+        dropped += keys
+    assert dropped == len(INSIDE)
+    assert all(map(opened.store.get, OUTSIDE))
+    assert opened.root == opened.by_objects()
+    assert opened.disk.count(Table.OBJECTS) == opened.disk.count(Table.TREES) == len(OUTSIDE)
+
+
+async def test_a_key_that_is_being_changed_stays():
+    opened = await filled()
+    opened.store.merge(INSIDE[0], state(B, b"late"), Told())
+    assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
+    await opened.barrier()
+    assert b"late" in opened.store.get(INSIDE[0])
+
+
+async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
+    opened = await filled()
+    opened.disk.corrupt(Table.TREES, opened.trees.index.place(INSIDE[0]), random.Random(1))
+    assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
+    assert opened.trees.take_doubts() == {PARTITION: [INSIDE[0]]}
