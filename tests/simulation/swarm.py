@@ -15,6 +15,7 @@ With --regions, a seed draws several clusters that are linked (`regions/trial.py
 those seeds, and every fourth of the others, draws a world of long outages instead (`outages/`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
+`--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`).
 """
 
 import argparse
@@ -27,17 +28,22 @@ from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.features.table import FEATURES
+from tests.simulation.ordering import trial as of_ordering
 from tests.simulation.outages import trial as of_outages
 from tests.simulation.regions import trial as of_regions
 from tests.simulation.support import trial as of_cluster
 from tests.simulation.support.plans import draw_for
 from tests.simulation.support.trial import Result
 
+ORDER = "order"
+
 
 def run(
     seed: int, *, regions: bool = False, only: str | None = None, keep_all: bool = False
 ) -> Result:
     """Everything of one seed, in the kind of world that it stands for."""
+    if only == ORDER:
+        return of_ordering.run(seed, keep_all=keep_all)
     if only:
         result = of_cluster.follow(seed, draw_for(seed, FEATURES[only]), keep_all=keep_all)
         return replace(result, replay=_replay_of(seed, regions=False, only=only))
@@ -119,7 +125,9 @@ def main() -> None:
     parser.add_argument("--seed", type=int, help="run this one only, and print its digest")
     parser.add_argument("--trace", action="store_true", help="print traces too")
     parser.add_argument("--regions", action="store_true", help="several linked clusters")
-    parser.add_argument("--only", choices=FEATURES, help="the clients of this feature alone")
+    parser.add_argument(
+        "--only", choices=[ORDER, *FEATURES], help="the clients of this feature alone"
+    )
     asked = parser.parse_args()
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
     if asked.seed is not None:

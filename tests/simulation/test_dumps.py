@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
 
@@ -13,7 +12,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.codec import decode_siblings
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Increment, Update
-from dynamo.core.dumps.contents import Cursor, PageGiven, PageWanted, Preparation, Selection
+from dynamo.core.dumps.contents import PageGiven, Selection
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
 from dynamo.core.moves.changes import Changes
 from dynamo.core.quorum import ReadQuorum, WriteQuorum
@@ -27,6 +26,7 @@ from tests.simulation.support.asking import content, delete, get, key_of, put, s
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.process import ProcessDied
 from tests.simulation.support.reshaping import changed
+from tests.simulation.support.restoring import dumped, prepared, restored
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.world import Options, until
 
@@ -40,7 +40,6 @@ OTHER = replace(THREE, partitions=16, cluster=replace(SIBLINGS, name="other"))
 R2, W2 = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=2)
 R3, W3 = ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
 KEY = key_of("k")
-EVERYTHING = Selection()
 NOTICED_S = 3.0
 
 
@@ -50,49 +49,10 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(dumping, "HINTS_S_MAX", 5.0)
 
 
-async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
-    """The header and the pages. With `between`, failures are retried, as the command does."""
-    begun = await world.ask(at, lambda api: api.dumps.begin(selection))
-    header, pages, cursor = begun.header, [], Cursor()
-    while cursor.partition < header.partitions:
-        wanted = PageWanted(
-            origin=header.origin,
-            selection=selection,
-            bucket_types=[entry.bucket_type for entry in header.buckets],
-            behind=begun.behind,
-            cursor=cursor,
-            best_effort=best_effort,
-        )
-        try:
-            pages.append(await world.ask(at, lambda api, wanted=wanted: api.dumps.page(wanted)))
-            cursor = pages[-1].cursor
-        except RequestError:
-            if between is None:
-                raise
-            begun = await world.ask(at, lambda api: api.dumps.begin(selection))
-        if between is not None:
-            await between()
-    return header, pages
-
-
 def states_in(dump):
     pairs = [pair for page in dump[1] for pair in zip(page.keys, page.states, strict=True)]
     assert len(dict(pairs)) == len(pairs), "a key is dumped twice"
     return {decode_key(key): decode_siblings(state) for key, state in pairs}
-
-
-async def prepared(world, dump, *, keep_properties=False):
-    asked = Preparation(dump[0], keep_properties)
-    return await world.ask("n1", lambda api: api.dumps.prepare(asked))
-
-
-async def restored(world, dump, at="n1", *, undelete=False):
-    assert not (await prepared(world, dump)).conflicts
-    outcomes = Counter()
-    for page in dump[1]:
-        given = PageGiven(dump[0].origin, page.keys, page.states, undelete)
-        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore(given)))
-    return outcomes
 
 
 def dump_of(fill, options=THREE):

@@ -33,6 +33,9 @@ class FeatureClients:
         """The plan with the settings that these clients need."""
         return plan
 
+    async def prepare(self):
+        """Set the cluster up, before the faults begin."""
+
     async def run(self, until_s):
         """Work amid the faults until then, by the loop's clock."""
         raise NotImplementedError

@@ -96,29 +96,48 @@ class Error(str):
         return Outcome.UNKNOWN if is_unknown else Outcome.FAILED
 
 
+class RedisConnection:
+    """A connection to the Redis door of a node. It ends with the node's process."""
+
+    def __init__(self, world, node):
+        self.node, self._world = node, world
+        self._api, self._session = world.machines[node].api, None
+
+    async def ask(self, *commands):
+        """The replies to a pipeline: lines, or tuples of words."""
+
+        async def ask(api):
+            if self._session is None:
+                origin = Origin("127.0.0.1", True, False)
+                self._session = Session(Client(api, origin, api.answer_memory(), 1))
+            self._session.feed("".join(map(_framed, commands)).encode())
+            answers = b""
+            while self._session.has_input:
+                answers += await self._session.answer()
+            return answers
+
+        lines = iter((await self._world.ask(self.node, ask)).decode().splitlines())
+        return [_reply(lines) for _ in commands]
+
+    async def send(self, *commands):
+        """As `ask`, with an error for each command if the node does not answer."""
+        machine = self._world.machines[self.node]
+        if not machine.serving or machine.api is not self._api:
+            return [Error("TRYAGAIN not serving")] * len(commands)
+        try:
+            return await asyncio.wait_for(self.ask(*commands), WAIT_S)
+        except (ProcessDied, TimeoutError) as error:
+            return [Error(f"ERR outcome unknown: {type(error).__name__}")] * len(commands)
+
+
 async def redis(world, node, *commands):
-    """The replies of a node's Redis door to a pipeline: lines, or tuples of words."""
-
-    async def ask(api):
-        session = Session(Client(api, Origin("127.0.0.1", True, False), api.answer_memory(), 1))
-        session.feed("".join(map(_framed, commands)).encode())
-        answers = b""
-        while session.has_input:
-            answers += await session.answer()
-        return answers
-
-    lines = iter((await world.ask(node, ask)).decode().splitlines())
-    return [_reply(lines) for _ in commands]
+    """`RedisConnection.ask` on a new connection."""
+    return await RedisConnection(world, node).ask(*commands)
 
 
 async def send(world, node, *commands):
-    """As `redis`, with an error for each command if the node does not answer."""
-    if not world.machines[node].serving:
-        return [Error("TRYAGAIN not serving")] * len(commands)
-    try:
-        return await asyncio.wait_for(redis(world, node, *commands), WAIT_S)
-    except (ProcessDied, TimeoutError) as error:
-        return [Error(f"ERR outcome unknown: {type(error).__name__}")] * len(commands)
+    """`RedisConnection.send` on a new connection."""
+    return await RedisConnection(world, node).send(*commands)
 
 
 def _framed(command):

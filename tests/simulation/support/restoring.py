@@ -1,12 +1,17 @@
-"""Backups of simulated machines, as `dynamo backup` makes them, and starts on them."""
+"""Backups of simulated machines, as `dynamo backup` makes them, and starts on them; dumps."""
 
+from collections import Counter
 from typing import NamedTuple
 
 from dynamo.core.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
+from dynamo.core.dumps.contents import Cursor, PageGiven, PageWanted, Preparation, Selection
+from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import LineageMemory, detached
 from dynamo.storage.memory_engine import Disk
 from tests.simulation.support.world import EPOCH_MS
+
+EVERYTHING = Selection()
 
 
 class Copy(NamedTuple):
@@ -35,3 +40,42 @@ def put_back(world, copies):
         world.crash(name)
         machine = world.machines[name]
         machine.disk, machine.lineage, machine.backup = copy
+
+
+async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
+    """The header and the pages. With `between`, failures are retried, as the command does."""
+    begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+    header, pages, cursor = begun.header, [], Cursor()
+    while cursor.partition < header.partitions:
+        wanted = PageWanted(
+            origin=header.origin,
+            selection=selection,
+            bucket_types=[entry.bucket_type for entry in header.buckets],
+            behind=begun.behind,
+            cursor=cursor,
+            best_effort=best_effort,
+        )
+        try:
+            pages.append(await world.ask(at, lambda api, wanted=wanted: api.dumps.page(wanted)))
+            cursor = pages[-1].cursor
+        except RequestError:
+            if between is None:
+                raise
+            begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+        if between is not None:
+            await between()
+    return header, pages
+
+
+async def prepared(world, dump, *, keep_properties=False):
+    asked = Preparation(dump[0], keep_properties)
+    return await world.ask("n1", lambda api: api.dumps.prepare(asked))
+
+
+async def restored(world, dump, at="n1", *, undelete=False):
+    assert not (await prepared(world, dump)).conflicts
+    outcomes = Counter()
+    for page in dump[1]:
+        given = PageGiven(dump[0].origin, page.keys, page.states, undelete)
+        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore(given)))
+    return outcomes

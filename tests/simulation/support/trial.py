@@ -145,6 +145,8 @@ async def _run(world: World, seed: int, plan: Plan) -> Result:
     commands = RedisClients(world, plan.commands)
     scripts = ScriptClients(world, plan.commands)
     features = [feature(world, plan) for feature in plan.features]
+    for feature in features:
+        await feature.prepare()
     mistakes = [kind for kind in plan.accidents if kind != BOTH_SIDES]
     accidents = Accidents(world, mistakes, plan.troubles.loser, plan.mix.keys)
     until_s = world.loop.time() + plan.trouble_s

@@ -1,0 +1,72 @@
+"""What happens to a small cluster amid the commands. Each event is over when its method returns."""
+
+import asyncio
+from contextlib import suppress
+
+from dynamo.core.moves.changes import Changes
+from dynamo.errors import DynamoError
+from tests.simulation.support.links import Cut
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.world import until
+
+
+class ClusterEvents:
+    """Lets them happen, one at a time."""
+
+    def __init__(self, world):
+        self._world, self._rng = world, world.rng("events")
+
+    async def restart(self):
+        world = self._world
+        names = self._rng.sample(world.names, self._rng.choice([1, 1, 2, 3]))
+        for name in names:
+            world.crash(name)
+        await asyncio.gather(*map(world.start, names))
+        await until(lambda: all(node.serving for node in world.running()), within_s=30)
+
+    async def freeze(self):
+        self._world.freeze(name := self._rng.choice(self._world.names))
+        await asyncio.sleep(self._rng.choice([0.05, 0.5, 2.5]))
+        self._world.thaw(name)
+
+    async def cut(self):
+        self.cut_one_link()
+        await asyncio.sleep(self._rng.choice([0.05, 0.5, 2.5]))
+        self._world.network.heal_all()
+
+    def cut_one_link(self):
+        """In one direction or both, until somebody heals it."""
+        link, mode = self._rng.sample(self._world.names, 2), self._rng.choice([*Cut])
+        for source, target in (link, link[::-1])[: self._rng.choice([1, 2, 2])]:
+            self._world.trace.note(f"{mode.value} {source}>{target}")
+            self._world.network.cut(source, target, mode)
+
+    async def clock(self):
+        """Any number of clocks jump, and stay wrong."""
+        world, rng = self._world, self._rng
+        skew_ms = rng.choice([-1, 1]) * rng.choice([300, 15_000, 3_600_000])
+        for name in rng.sample(world.names, rng.randint(1, len(world.names))):
+            world.set_clock(name, skew_ms)
+
+    async def wipe(self):
+        world = self._world
+        await self._refilled()
+        world.crash(name := self._rng.choice(world.names))
+        world.wipe(name)
+        await world.start(name)
+        await self._refilled()
+
+    async def _refilled(self):
+        def is_over():
+            return all(one.serving and one.stores.refill.is_over for one in self._world.running())
+
+        await until(is_over, within_s=120, every_s=0.05)
+
+    async def move(self):
+        world, rng = self._world, self._rng
+        if len(world.names) == 3:
+            await world.start(world.add_machine())
+        else:
+            with suppress(DynamoError):  # these weights may change nothing
+                await changed(world, Changes(weight={n: rng.randint(1, 5) for n in world.names}))
+        await until(lambda: not world.unwell(), within_s=120, every_s=0.05)
