@@ -75,7 +75,8 @@ async def test_a_write_that_finds_the_disk_full_is_refused():
     async with running(engine=engine) as node, talking(node) as talk:
         engine.fail_next_commit(Fault.FULL)
         told = await talk.put(K)
-        assert (told.status, told.headers["retry-after"]) == (503, "1")
+        assert told.status == 507
+        assert "retry-after" not in told.headers
         assert told.headers["x-dynamo-acks"] == "0"
         assert (await talk.put(K)).status == 204
 
