@@ -270,7 +270,8 @@ async def test_a_set_is_shown_as_one_value_also_beside_a_delete_and_can_be_delet
     await tab.shows("is a set", "h1")
     await tab.shows('"milk"', "pre")
 
-    await request.delete(f"{bucket}/keys/bob", headers={"x-riak-vclock": seen})
+    # With strict quorums a delete is a tombstone of its own, and no update of the set.
+    await request.delete(f"{bucket}/keys/bob?sloppy_quorum=false", headers={"x-riak-vclock": seen})
     await tab.click("Look again")
     await tab.shows("merged from 2 versions")
     await expect(tab.page.locator("pre span")).to_have_text(["[", json.dumps(MARKUP), "]"])
