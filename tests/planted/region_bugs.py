@@ -140,7 +140,7 @@ def queue_of_states():
 
 def askers_clock():
     """The collector's clock decides what has expired."""
-    return _instead(answers, "is_dead", lambda state, now_ms: True)
+    return _instead(answers, "is_collectable", lambda state, now_ms: True)
 
 
 def own_list():
