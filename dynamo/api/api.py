@@ -22,6 +22,7 @@ from dynamo.api.logins import Logins
 from dynamo.api.objects import Objects
 from dynamo.api.operations import Operations
 from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.pops import Pops
 from dynamo.api.queries import Queries
 from dynamo.api.readiness import Readiness
 from dynamo.api.scripts import Scripts
@@ -41,6 +42,7 @@ class Api:
         datatypes: reads and updates of counters, sets, maps and the like.
         operations: any number of those, as Redis has them.
         databases: the numbered databases of Redis clients.
+        pops: those that name several keys, or wait.
         scripts: those that Redis clients have loaded.
         buckets: properties, types and lists.
         keys: runs the jobs of a request for many keys.
@@ -111,6 +113,7 @@ class Api:
         # Operations of their own, so that what they read counts as no client's hit or miss.
         uncounted = Operations(self.objects, self.datatypes, keys, self.admission)
         self.databases = Databases(node, uncounted, self.answer_memory)
+        self.pops = Pops(node, self.databases)
         self.scripts = Scripts(node, self.databases)
         self.readiness = Readiness(node, self.databases, self.admin.unready)
         self._beat: asyncio.TimerHandle | None = None

@@ -2,17 +2,20 @@
 
 Nothing is atomic: each key fares as in a request of its own. Those at work share pages, and count
 as one request each for admission.
+
+What announces comes after what it announces: such a job, as the push of an id to a queue, begins
+only when all earlier ones have ended, and not at all if a write among them has failed.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Hashable, Sequence
+from collections.abc import Callable, Container, Coroutine, Hashable, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import Admission
 from dynamo.api.pace import Pace
 from dynamo.core.steps import DECODED_BYTES_PER_STEP
-from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
+from dynamo.errors import DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.requests.job import Job as Job
 
 _T = TypeVar("_T")
@@ -25,6 +28,11 @@ AT_ONCE_MAX: Final = 64
 
 _ALONE_AT_ONCE: Final = 8
 _JOB_STEPS: Final = 16
+
+
+def withheld() -> DynamoError:
+    """The error of what announces, after a write that has failed."""
+    return NotReady("an earlier write of its pipeline has failed; send both again")
 
 
 class Keys:
@@ -40,6 +48,7 @@ class Keys:
         timeout_s: float,
         *,
         is_read: Callable[[int], bool] = lambda _at: False,
+        announcing: Container[int] = (),
         at_once: int = AT_ONCE_MAX,
         admitted: int = 0,
     ) -> list[_T | DynamoError]:
@@ -50,6 +59,7 @@ class Keys:
             work: of a place in `keys` and the seconds left. It is made when its turn has come.
             timeout_s: for all together. Work that has not begun by then fails definitely.
             is_read: of a place. Reads of a key that follow each other share the first's result.
+            announcing: the places that come after all earlier ones.
             at_once: how many keys are at work.
             admitted: requests in flight that the door has counted for this one.
 
@@ -59,7 +69,7 @@ class Keys:
         admission = self._admission
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
-        run, left, counted = _Run(keys, work, is_read, timeout_s), len(keys), 0
+        run, left, counted = _Run(keys, work, is_read, announcing, timeout_s), len(keys), 0
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
@@ -83,11 +93,17 @@ class _Run(Generic[_T]):
         keys: Sequence[Hashable],
         work: Callable[[int, float], Work[_T]],
         is_read: Callable[[int], bool],
+        announcing: Container[int],
         timeout_s: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
         self._is_read = is_read
+        self._announcing = announcing
+        self._held: dict[int, list[int]] = {}  # lanes, by the place that waits for earlier ones
+        self._first_open = 0
+        self._first_failed_write = len(keys)
+        self._open = DeadlineExceeded(definite=True)
         self._deadline_s = self._loop.time() + timeout_s
         self._pace = Pace()
         self._turns = asyncio.Semaphore(_ALONE_AT_ONCE)
@@ -98,7 +114,7 @@ class _Run(Generic[_T]):
         self._running: dict[Job[_T] | asyncio.Task[_T], list[int]] = {}
         self._ended: deque[Job[_T] | asyncio.Task[_T]] = deque()
         self._woken: asyncio.Future[None] = self._loop.create_future()
-        self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
+        self.results: list[_T | DynamoError] = [self._open] * len(keys)
 
     async def step(self, at_once: int) -> int:
         """Begin what may begin, and take what has ended. Returns how many places that are."""
@@ -125,11 +141,17 @@ class _Run(Generic[_T]):
         return count
 
     def _begin(self, lane: list[int]) -> None:
+        if (at := lane[-1]) in self._announcing:
+            if at > self._first_failed_write:
+                raise withheld()
+            if at > self._first_open:
+                self._held[at] = lane
+                return
         if (left_s := self._deadline_s - self._loop.time()) <= 0:
             raise DeadlineExceeded(definite=True)
-        work = self._work(lane[-1], left_s)
+        work = self._work(at, left_s)
         if isinstance(work, Job):
-            work.is_timed, work.turns = lane[-1] % AT_ONCE_MAX == 0, self._turns
+            work.is_timed, work.turns = at % AT_ONCE_MAX == 0, self._turns
             work.owner = asyncio.current_task()
             work.begin(self._on_done)
             self._running[work] = lane
@@ -150,7 +172,19 @@ class _Run(Generic[_T]):
             self.results[lane.pop()] = result
         if lane:
             self._ready.appendleft(lane)
+        if self._announcing:
+            if isinstance(result, DynamoError) and not self._is_read(first):
+                self._first_failed_write = min(self._first_failed_write, first)
+            self._release()
         return before - len(lane)
+
+    def _release(self) -> None:
+        """Let the first place without a result begin, if it was held."""
+        results = self.results
+        while self._first_open < len(results) and results[self._first_open] is not self._open:
+            self._first_open += 1
+        if lane := self._held.pop(self._first_open, None):
+            self._ready.appendleft(lane)
 
     def cancel(self) -> None:
         """Nobody waits for what is still at work."""

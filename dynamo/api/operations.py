@@ -11,7 +11,7 @@ from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Take, Update
+from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Take, Update, announces
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
@@ -52,7 +52,13 @@ class Operations:
 
         try:
             keys = [key for key, _ in steps]
-            done = await self._keys.many(keys, work, timeout_s, is_read=reads.__getitem__)
+            done = await self._keys.many(
+                keys,
+                work,
+                timeout_s,
+                is_read=reads.__getitem__,
+                announcing=_announcing(steps, reads),
+            )
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
         return [
@@ -140,6 +146,12 @@ class Operations:
 def is_read(operations: Sequence[Operation]) -> bool:
     """Whether a step with these operations is a read."""
     return operations.count(LOOK) == len(operations)
+
+
+def _announcing(steps: Sequence[Step], reads: Sequence[bool]) -> set[int]:
+    return {
+        at for at in range(1, len(steps)) if not reads[at] and any(map(announces, steps[at][1]))
+    }
 
 
 def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:

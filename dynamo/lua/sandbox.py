@@ -17,6 +17,7 @@ from lupa import lua51
 from dynamo.core.commands.replies import (
     Failure,
     Members,
+    NoArray,
     Reply,
     Scored,
     Status,
@@ -203,7 +204,7 @@ class Sandbox:
                 return reply
             case int():
                 return float(reply)
-            case None:
+            case None | NoArray():
                 return False
             case Status(text):
                 return table({b"ok": text})

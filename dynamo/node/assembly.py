@@ -76,6 +76,8 @@ from dynamo.node.stats import Stats
 from dynamo.node.stores import Stores
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.tasks import Tasks
+from dynamo.node.waiting.wait_queues import WaitQueues
+from dynamo.node.waiting.waiters import Waiters
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
@@ -100,6 +102,7 @@ class Assembly(ABC):
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
         scripting: runs scripts.
+        waiters: the clients that wait in a blocking pop.
         listing: lists keys and buckets.
         dumping: reads the pages of dumps.
         restoring: restores them.
@@ -231,6 +234,7 @@ class Assembly(ABC):
         self.forwarded = self.coordinator.forwarded
         self.request_log = RequestLog(self.view, self.replica, self._host)
         self.coordinator.on_notable.append(self.request_log.on_notable)
+        self.waiters = Waiters(self.view, self._host)
         self.listing = self._make_listing()
         self.dumping, self.restoring = self._make_dumps()
         self.bucket_properties = BucketProperties(self.view, publisher)
@@ -259,6 +263,8 @@ class Assembly(ABC):
             self.forwarded,
             self.coordinator.pages,
             self.request_log,
+            self.waiters,
+            WaitQueues(self.stores.objects, self._host),
             self.listing,
             *self._make_indexes(level_lock),
             self.bucket_types,

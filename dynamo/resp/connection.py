@@ -93,6 +93,7 @@ class Connection(asyncio.Protocol):
             self._totals,
             _socket_of(transport, now_s),
             active_s=now_s,
+            on_wait=self._on_wait,
         )
         self._session = Session(client)
         self._task = self._loop.create_task(self._serve(self._session, client))
@@ -194,6 +195,7 @@ class Connection(asyncio.Protocol):
             del self._totals.clients[client.number]
             session.end(may_send=False)
             client.memory.release()
+            client.on_wait = lambda: None  # breaks a reference cycle
             self._count(0)
             self._session = None
             self._close()
@@ -228,7 +230,22 @@ class Connection(asyncio.Protocol):
         self._is_idle = self._timer is None and not session.is_begun
         await self._woken
 
+    def _on_wait(self) -> None:
+        """A blocking pop begins. Input is read meanwhile, since only that shows a client's end."""
+        assert self._session is not None
+        self._regulate(self._session)
+        self._set_timer(STALL_S_MAX if self._counted_bytes else None)
+        self._end_needless_wait()
+
+    def _end_needless_wait(self) -> None:
+        """No element is taken for a client that has gone, or whose end would not be seen."""
+        if self._session is not None and (waiter := self.client.waiter) is not None:
+            is_sent_away = self.client.is_leaving or self._clients.is_stopped
+            if is_sent_away or self._has_ended or self._is_paused:
+                waiter.end()
+
     def _wake(self) -> None:
+        self._end_needless_wait()
         self._is_idle, self._is_wake_due = False, self._has_job
         if not self._has_job and self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
@@ -252,7 +269,8 @@ class Connection(asyncio.Protocol):
             self._count(max(held_bytes - FREE_BYTES, 0))
             if has_grown and self._totals.input_bytes > self._api.memory_bytes_max:
                 self._is_over_limit = True
-        takes_more = self._is_blocked and held_bytes < self._api.config.object_bytes_max
+        waits = self._is_blocked or self.client.waiter is not None
+        takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
         self._read(not pauses)
 

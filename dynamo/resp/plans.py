@@ -1,11 +1,12 @@
 """Runs the plans of several commands as one batch of the store."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
+from dynamo.api.keys import withheld
 from dynamo.api.operations import Done, Step, failure_of, is_read
 from dynamo.core.commands.command import Plan
 from dynamo.core.commands.replies import Failure, Lazy, Reply
-from dynamo.core.datatypes.operations import Operation, Outcome
+from dynamo.core.datatypes.operations import Operation, Outcome, announces
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, Client
@@ -17,11 +18,22 @@ async def run(client: Client, plans: Sequence[Plan]) -> Iterable[Reply]:
     of_plans = [_jobs(plan) for plan in plans]
     jobs = [job for some in of_plans for job in some]
     done = await client.api.operations.run(jobs, TIMEOUT_S, client.memory) if jobs else []
-    rest = iter(done)
-    return (
-        reply_of(client, plan, some, [next(rest) for _ in some])
-        for plan, some in zip(plans, of_plans, strict=True)
-    )
+    return _replies(client, plans, of_plans, iter(done))
+
+
+def _replies(
+    client: Client, plans: Sequence[Plan], of_plans: Sequence[Sequence[Step]], rest: Iterator[Done]
+) -> Iterator[Reply]:
+    """A plan without steps acts when it is rendered, so the rule of `api/keys.py` is kept here."""
+    has_failed = False
+    for plan, jobs in zip(plans, of_plans, strict=True):
+        if has_failed and plan.announces and not jobs:
+            yield failure(client, withheld())
+            continue
+        reply = reply_of(client, plan, jobs, done := [next(rest) for _ in jobs])
+        if isinstance(reply, Failure) and writes(plan):
+            has_failed |= any(isinstance(one, DynamoError) for one in done)
+        yield reply
 
 
 def joined(plans: Sequence[Plan]) -> Plan:
@@ -31,7 +43,8 @@ def joined(plans: Sequence[Plan]) -> Plan:
         rest = iter(outcomes)
         return Lazy(len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans))
 
-    return Plan([step for plan in plans for step in plan.steps], render)
+    steps = [step for plan in plans for step in plan.steps]
+    return Plan(steps, render, any(plan.announces for plan in plans))
 
 
 def writes(plan: Plan) -> bool:
@@ -51,9 +64,13 @@ def failure(client: Client, error: Failure | DynamoError) -> Failure:
 
 
 def _jobs(plan: Plan) -> list[Step]:
+    """The keys to which a MULTI pushes come last, in the order of their last pushes."""
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
+    for key, operation in plan.steps if len(by_key) > 1 else ():
+        if announces(operation):
+            by_key[key] = by_key.pop(key)
     return list(by_key.items())
 
 

@@ -2,7 +2,7 @@
 
 Commands that have arrived together are run as one batch, and answered in their order. Those for one
 key keep their order; those for different keys run side by side, so another client may see two keys
-change in another order.
+change in another order. Only what announces waits for all earlier commands (`api/keys.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
 keys, and if such a command must be refused for load anyway, the connection ends with it.
@@ -41,6 +41,7 @@ _OF_HTTP: Final = (b"post", b"host:")
 """A web page can make a browser send a request whose body has commands. These come before it."""
 
 _FOR_LOAD: Final = (Overloaded, TooManyRequests)
+_WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
 _QUEUED: Final = Status(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
@@ -164,7 +165,9 @@ class Session:
         """Its commands ran side by side, so each has taken as long as all."""
         client, calls = self._client, self._calls
         if calls:
-            took_s = self._stopwatch_s() - self._began_s
+            # As in Redis, the time for which a pop has waited does not count.
+            took_s = 0.0 if client.waiter else self._stopwatch_s() - self._began_s
+            client.waiter = None
             if self._activity.count(calls, took_s, self._began_s + took_s):
                 slowlog.add(client, calls, took_s)
             calls.clear()
@@ -265,7 +268,7 @@ class Session:
         try:
             return await command.run(self._client, words)
         except DynamoError as error:
-            error.definite |= Permission.DELETE not in (command.needs or ())  # it only reads
+            error.definite |= _WRITES.isdisjoint(command.needs or ())
             raise
 
     # -- MULTI -----------------------------------------------------------------------------------

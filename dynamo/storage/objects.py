@@ -98,6 +98,10 @@ class ObjectStore(ObjectReader):
         for companion in self._companions:
             companion.in_doubt(place)
 
+    def add_companion(self, companion: Companion) -> None:
+        """Let it follow all later changes."""
+        self._companions.append(companion)
+
     @property
     def has_room(self) -> bool:
         """Whether the disk is far from full, so that a page will hardly fail as a whole."""

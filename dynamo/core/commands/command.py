@@ -44,10 +44,12 @@ class Plan(Struct, frozen=True):
     Attributes:
         steps: the operations.
         render: makes the reply of their outcomes. It returns a `Failure`, and never raises one.
+        announces: `render` tells other clients something, so earlier writes must have succeeded.
     """
 
     steps: Sequence[tuple[Key, Operation]]
     render: Callable[[Sequence[Outcome]], Reply]
+    announces: bool = False
 
 
 Words: TypeAlias = Sequence[bytes]
@@ -69,6 +71,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
         reads_with: an option with which it also needs `riak_kv.get`, and its first place.
         keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
             command whose first argument is its only key, or that reads and writes no named key.
+        key_count_at: which word says how many keys follow it; 0 if none does.
     """
 
     name: str
@@ -77,6 +80,7 @@ class Row(Struct, Generic[_Caller], frozen=True):
     plan: Callable[[_Caller, Words], Plan] | None = None
     reads_with: tuple[bytes, int] | None = None
     keys: tuple[int, int, int] | None = None
+    key_count_at: int = 0
 
     def require_arity(self, words: Words) -> None:
         """Raise a `Failure` if the number of arguments is wrong."""

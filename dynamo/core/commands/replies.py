@@ -68,6 +68,11 @@ class Several:
 
 
 @dataclass(frozen=True, slots=True)
+class NoArray:
+    """Null in the place of an array. RESP2 tells it from null in the place of a string."""
+
+
+@dataclass(frozen=True, slots=True)
 class Encoded:
     """The bytes of one reply, as a script has made them."""
 
@@ -76,10 +81,11 @@ class Encoded:
 
 Reply: TypeAlias = (
     "bytes | int | Status | Failure | Prose | Members | Lazy | Push | Several | Sequence[Reply]"
-    " | float | Scored | Mapping[bytes, Reply] | Encoded | None"
+    " | float | Scored | Mapping[bytes, Reply] | Encoded | NoArray | None"
 )
 
 OK: Final = Status(b"OK")
+NO_ARRAY: Final = NoArray()
 
 
 def unsupported(why: str) -> Failure:
@@ -137,6 +143,8 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
             pieces.append(b"_\r\n" if protocol == 3 else b"$-1\r\n")
         case Encoded(data):
             pieces.append(data)
+        case NoArray():
+            pieces.append(b"_\r\n" if protocol == 3 else b"*-1\r\n")
         case Failure():
             text = str(reply).encode("utf-8", "surrogateescape")
             pieces.append(b"-%b\r\n" % text.translate(_ONE_LINE))

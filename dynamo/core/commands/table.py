@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.core.commands import collections, expiry, keys, sorted_sets, strings
+from dynamo.core.commands import collections, expiry, keys, pops, sorted_sets, strings
 from dynamo.core.commands.command import Caller, Row
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
 from dynamo.core.datatypes.content import Kind
@@ -93,4 +93,5 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("zrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=False)),
     Row("zrevrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=True)),
     Row("zscan", -3, _GET, collections.scan(Kind.ZSET)),
+    *(row for row in pops.ROWS if "z" in row.name),
 )

@@ -7,6 +7,7 @@
     flag                 one such member while it is enabled
     hash                 a child for each field, which is a string
     zset                 a child for each member, with `Score`s and the `FloatRun`s of increments
+    list                 a child for each element, with a `Text`; its name is its position
     map                  a child for each field, whose name ends in its kind: `visits_counter`
     hll                  a `Sketch`
 
@@ -49,6 +50,8 @@ class Kind(enum.StrEnum):
     HASH = "hash"
     ZSET = "zset"
     """A sorted set. It needs level 3."""
+    LIST = "list"
+    """Only ordered updates change it, so it needs level 4."""
     OBJECT = "object"
     """A plain object, which was written without operations."""
 
@@ -177,6 +180,11 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
         """The scores and members of a sorted set, in order."""
         return sorted([(member.score, name) for name, member in self.children.items()])
 
+    @property
+    def elements(self) -> list[bytes]:
+        """Those of a list, in order."""
+        return [self.children[name].text for name in sorted(self.children)]
+
     def _assigned(self, otherwise: bytes) -> bytes:
         """Of several texts, the join puts first the one that is shown."""
         return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
@@ -202,6 +210,8 @@ class Node(Struct, array_like=True, omit_defaults=True, gc=False):
                 return sorted(self.children)
             case Kind.ZSET:
                 return {name: score for score, name in self.ranking}
+            case Kind.LIST:
+                return self.elements
             case Kind.FLAG:
                 return ENABLED in self.children
             case Kind.HLL:

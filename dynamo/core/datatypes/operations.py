@@ -178,14 +178,61 @@ class Trim(_Operation, frozen=True):
 
 
 class Pop(_Operation, frozen=True):
-    """Removes any members of a set, or the lowest of a sorted set. Result: how many, and `found`.
+    """Removes any members of a set, or the first of a sorted set or list.
 
-    Of the clients that pop a member, one wins.
+    Result: how many, and `found`. Of the clients that pop a member, one wins.
     """
 
     kind: Kind
     count: Annotated[int, Meta(ge=0)]
     takes_highest: bool = False
+
+
+class ListOperation(_Operation, frozen=True):
+    """Changes a list (`lists.py`). Like its `Pop`, it is refused unless its update is ordered."""
+
+
+class PushElements(ListOperation, frozen=True):
+    """Puts elements at the start or the end, one by one. Result: the new length."""
+
+    texts: tuple[bytes, ...]
+    at_end: bool = True
+    only_if_present: bool = False
+
+
+class InsertElement(ListOperation, frozen=True):
+    """Puts an element beside the first that equals `pivot`. Result: the new length, or -1."""
+
+    text: bytes
+    pivot: bytes
+    is_after: bool
+
+
+class SetElement(ListOperation, frozen=True):
+    """Replaces an element. Result: 1; 0 if the key is missing, and -1 if the index is."""
+
+    index: int
+    text: bytes
+
+
+class RemoveElements(ListOperation, frozen=True):
+    """Removes `count` equal elements, from the end if negative; all if 0. Result: how many."""
+
+    text: bytes
+    count: int
+
+
+class KeepElements(ListOperation, frozen=True):
+    """Removes all elements outside of a span."""
+
+    span: Ranks
+
+
+class Rotate(ListOperation, frozen=True):
+    """Pops an element, and pushes it to the same list. Result: that of the pop."""
+
+    from_end: bool
+    to_end: bool
 
 
 class Keep(_Operation, frozen=True):
@@ -252,6 +299,12 @@ Operation: TypeAlias = (
     | AddScores
     | Trim
     | Pop
+    | PushElements
+    | InsertElement
+    | SetElement
+    | RemoveElements
+    | KeepElements
+    | Rotate
 )
 
 
@@ -335,6 +388,17 @@ def has_one_winner(operation: Operation) -> bool:
         case AddScores(only_if="missing") | Pop():
             return True
     return False
+
+
+def announces(operation: Operation) -> bool:
+    """Whether this may add an element to a list, by which a worker then finds other keys."""
+    if type(operation) is Script:
+        return any(map(_names_a_push, (operation.source, *operation.arguments)))
+    return type(operation) in (PushElements, InsertElement)
+
+
+def _names_a_push(text: bytes) -> bool:
+    return b"push" in (lower := text.lower()) or b"linsert" in lower
 
 
 def is_claim(operation: Operation, level: int) -> bool:

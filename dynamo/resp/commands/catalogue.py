@@ -73,7 +73,7 @@ class Catalogue:
         row = self._by_name.get(b"%b|%b" % (name, words[1].lower())) or self._by_name.get(name)
         if row is None:
             raise Failure("ERR Invalid command specified")
-        if _positions(row) == _NO_KEYS and not _is_script(row):
+        if _positions(row) == _NO_KEYS and not _count_at(row):
             raise Failure("ERR The command has no key arguments")
         try:
             row.require_arity(words)
@@ -84,15 +84,16 @@ class Catalogue:
 
 def keys_in(row: Row[Any], words: Words) -> Words:
     """The words of a command that are keys."""
-    if _is_script(row):
-        count = max(parse_number(words[_KEY_COUNT_AT]) or 0, 0)
-        return words[_KEY_COUNT_AT + 1 :][:count]
+    if at := _count_at(row):
+        count = max(parse_number(words[at]) or 0, 0)
+        return words[at + 1 :][:count]
     first, last, step = _positions(row)
     return words[first : last + 1 or None : step] if step else []
 
 
-def _is_script(row: Row[Any]) -> bool:
-    return Permission.SCRIPT in (row.needs or ()) and "|" not in row.name
+def _count_at(row: Row[Any]) -> int:
+    is_script = Permission.SCRIPT in (row.needs or ()) and "|" not in row.name
+    return _KEY_COUNT_AT if is_script else row.key_count_at
 
 
 def _positions(row: Row[Any]) -> tuple[int, int, int]:
@@ -101,7 +102,7 @@ def _positions(row: Row[Any]) -> tuple[int, int, int]:
 
 def _description(row: Row[Any]) -> list[Reply]:
     """Name, arity, flags, first key, last key, step, ACL categories, tips, key specifications."""
-    needs, is_script = {*(row.needs or ())}, _is_script(row)
+    needs = {*(row.needs or ())}
     writes = bool(needs & _WRITES) and Permission.SCRIPT not in needs
     reads = row.name.endswith("_ro") or (bool(needs & _READS) and not writes)
     has = {
@@ -109,7 +110,7 @@ def _description(row: Row[Any]) -> list[Reply]:
         b"readonly": reads,
         b"admin": bool(needs & _ADMIN),
         b"no_auth": row.needs is None,
-        b"movablekeys": is_script,
+        b"movablekeys": bool(_count_at(row)),
     }
     flags = [flag for flag, is_set in has.items() if is_set]
     categories = [Status(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
@@ -120,12 +121,12 @@ def _description(row: Row[Any]) -> list[Reply]:
 
 def _key_specifications(row: Row[Any], access: bytes) -> Reply:
     first, last, step = _positions(row)
-    if _is_script(row):
-        first, kind = _KEY_COUNT_AT, b"keynum"
+    if at := _count_at(row):
+        first, kind = at, b"keynum"
         how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
     elif step:
         kind = b"range"
-        how = {b"lastkey": max(last - first, -1), b"keystep": step, b"limit": 0}
+        how = {b"lastkey": last if last < 0 else last - first, b"keystep": step, b"limit": 0}
     else:
         return []
     return [

@@ -76,6 +76,7 @@ def _line(client: Client, backlog: Backlog) -> bytes:
     socket, now_s = client.socket, client.api.stopwatch_s()
     patterns = sum(one.is_pattern for one in client.subscriptions)
     flags = "P" * bool(client.subscriptions) + "x" * (backlog.queued >= 0)
+    flags += "b" * (client.waiter is not None)
     user = _user(client) or ("" if client.api.logins.is_required else "default")
     return (
         f"id={client.number} addr={socket.peer} laddr={socket.local} fd={socket.descriptor}"

@@ -9,6 +9,7 @@ from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, Credentials, Origin
 from dynamo.api.pace import Pace
+from dynamo.api.pops import Waiter
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, Several
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_key
@@ -78,6 +79,8 @@ class Client:
 
     Attributes:
         library: what CLIENT SETINFO has told, by the names in CLIENT LIST.
+        waiter: of its blocking pop, until that is answered.
+        on_wait: tells its connection that there is a new one.
     """
 
     api: Api
@@ -94,6 +97,8 @@ class Client:
     database: Bucket = DATABASES[0]
     credentials: Credentials | None = None
     is_leaving: bool = False
+    waiter: Waiter | None = None
+    on_wait: Callable[[], None] = lambda: None
     pace: Pace = field(default_factory=Pace)
     subscriptions: dict[Subscription, None] = field(default_factory=dict)
 

@@ -143,7 +143,10 @@ def _scopes(client: Client) -> _Fields:
 
 _SECTIONS: Final[dict[str, Callable[[Client], _Fields]]] = {
     "Server": _server,
-    "Clients": lambda client: {"connected_clients": client.totals.open, "blocked_clients": 0},
+    "Clients": lambda client: {
+        "connected_clients": client.totals.open,
+        "blocked_clients": client.api.pops.waiting,
+    },
     "Memory": _memory,
     "Persistence": lambda client: {"loading": int(not client.api.serving)},
     "Stats": _stats,

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from dynamo.core.commands.command import Row, Words, ready, wrong_count
 from dynamo.core.commands.keys import memory_usage
@@ -15,6 +15,7 @@ from dynamo.resp.commands import (
     handshake,
     info,
     keys,
+    pops,
     scripts,
     sentinel,
     slowlog,
@@ -30,7 +31,7 @@ class Command(Row[Client], frozen=True):
     """A row of the table. One with neither `plan` nor `run` is carried out by the session.
 
     Attributes:
-        run: carries it out alone.
+        run: carries it out alone. If it has a `plan` too, that is for a MULTI.
         is_for_all: it needs its permissions on all databases.
         changes_connection: it changes what later commands mean.
         waits_for: adds to the check of its login what must be done before it is planned.
@@ -96,7 +97,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("unsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=False)),
     Command("punsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=True)),
     Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
-    *(Command(*astuple(row)) for row in ON_KEYS),
+    *(replace(Command(*astuple(row)), run=pops.runner(row)) for row in ON_KEYS),
     # scripts
     Command("eval", -3, _SCRIPT, scripts.evaluate),
     Command("eval_ro", -3, _SCRIPT, scripts.evaluate),
@@ -130,8 +131,7 @@ _REFUSED: Final = {
     "ssubscribe sunsubscribe publish spublish pubsub": (
         "this store has no pub/sub and no keyspace notifications; use a message broker"
     ),
-    "bzpopmin bzpopmax bzmpop": "no command waits for a key here; poll with ZPOPMIN or ZPOPMAX",
-    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff zmpop": (
+    "zunionstore zinterstore zdiffstore zrangestore zunion zinter zdiff": (
         "this store has no transactions across keys; read each key with ZRANGE"
     ),
     "incrbyfloat hincrbyfloat": (

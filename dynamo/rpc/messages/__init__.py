@@ -10,6 +10,7 @@ from dynamo.rpc.messages import (
     reports,
     sync,
     tombstones,
+    waiting,
 )
 
 __all__ = [
@@ -21,4 +22,5 @@ __all__ = [
     "reports",
     "sync",
     "tombstones",
+    "waiting",
 ]

@@ -1,0 +1,146 @@
+"""Pops from the first of several keys that has an element, and waits until one has.
+
+Each attempt is an ordinary update of one key. Between attempts a pop counts as no request in
+flight, and `node/waiting/` wakes it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.databases import Databases
+from dynamo.core.commands.pops import PopRequest
+from dynamo.core.datatypes.operations import LOOK, Outcome, Refusal
+from dynamo.core.ids import Key
+from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
+from dynamo.node.node import Node
+from dynamo.node.tasks import woken
+from dynamo.node.waiting.waiters import Waiter as Waiter
+
+RETRYING_S_MAX: Final = 5.0
+"""How long attempts that surely had no effect are repeated. Another primary takes over sooner."""
+
+_RETRY_PAUSE_S: Final = 0.25
+_SLEEP_S_MAX: Final = 3600.0  # timers take no infinite delay
+
+
+class Popped(NamedTuple):
+    """The key that gave elements or refused the pop, and that outcome."""
+
+    key: Key
+    outcome: Outcome
+
+
+class PopClient(NamedTuple):
+    """What a pop needs of its client.
+
+    Attributes:
+        waiter: the door ends it when the client goes.
+        timeout_s: for each read and update.
+        check: raises if the client has lost its grant while it waited.
+    """
+
+    waiter: Waiter
+    memory: AnswerMemory
+    timeout_s: float
+    check: Callable[[], Awaitable[None] | None]
+
+
+class Pops:
+    """Runs pops that name several keys, or block."""
+
+    def __init__(self, node: Node, databases: Databases) -> None:
+        self._node = node
+        self._databases = databases
+        self._clock_s = asyncio.get_running_loop().time
+
+    @property
+    def waiting(self) -> int:
+        """How many clients of this node wait."""
+        return len(self._node.waiters)
+
+    async def pop(self, request: PopRequest, client: PopClient) -> Popped | None:
+        """Pop, or return None when the time is up. An attempt that has begun is always finished.
+
+        Raises:
+            LevelTooLow: it may wait, and other nodes may not know how to wake it.
+            DynamoError: an attempt has failed, or the waiter was ended.
+        """
+        if not request.wait_s:
+            return await self._first(request, client)
+        self._node.view.require_level(4, "a blocking pop")
+        until_s, waiter = self._clock_s() + request.wait_s, client.waiter
+        if popped := await self._retrying(self._first, request, client, until_s):
+            return popped
+        with self._node.waiters.waiting(waiter, request.keys, request.kind):
+            while popped is None and (left_s := until_s - self._clock_s()) > 0:
+                await woken(waiter.event, min(left_s, _SLEEP_S_MAX))
+                waiter.event.clear()
+                _require_present(waiter)
+                popped = await self._retrying(self._when_woken, request, client, until_s)
+        return popped
+
+    async def _retrying(
+        self,
+        attempt: Callable[[PopRequest, PopClient], Awaitable[Popped | None]],
+        request: PopRequest,
+        client: PopClient,
+        until_s: float,
+    ) -> Popped | None:
+        last_s = min(until_s, self._clock_s() + RETRYING_S_MAX) - _RETRY_PAUSE_S
+        while True:
+            try:
+                return await attempt(request, client)
+            except (BadRequest, AccessRefused):
+                raise
+            except DynamoError as error:
+                if not error.definite or client.waiter.is_ended or self._clock_s() > last_s:
+                    raise
+            await asyncio.sleep(_RETRY_PAUSE_S)
+
+    async def _first(self, request: PopRequest, client: PopClient) -> Popped | None:
+        """Try the first key, and then those of the others that exist."""
+        first, *others = request.keys
+        if popped := await self._from(first, request, client):
+            return popped
+        for key in await self._existing(others, client) if len(others) > 1 else others:
+            if popped := await self._from(key, request, client):
+                return popped
+        return None
+
+    async def _existing(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
+        """Reads run side by side, which pops must not."""
+        steps, deadline_s = [(key, [LOOK]) for key in keys], self._clock_s() + client.timeout_s
+        try:
+            seen = await self._databases.run_all(steps, deadline_s, client.memory)
+        finally:
+            client.memory.release()
+        return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
+
+    async def _when_woken(self, request: PopRequest, client: PopClient) -> Popped | None:
+        """As in Redis, a key that has got another kind meanwhile does not end the wait."""
+        ready = client.waiter.ready
+        if ready and (check := client.check()) is not None:
+            await check
+        for key in filter(ready.__contains__, request.keys):
+            ready.remove(key)
+            try:
+                popped = await self._from(key, request, client)
+            except DynamoError:
+                ready.add(key)
+                raise
+            if popped and popped.outcome.refusal is not Refusal.WRONG_KIND:
+                return popped
+        return None
+
+    async def _from(self, key: Key, request: PopRequest, client: PopClient) -> Popped | None:
+        _require_present(client.waiter)
+        steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
+        (outcome,) = await self._databases.run_all(steps, deadline_s, client.memory)
+        return Popped(key, outcome) if outcome.number or outcome.refusal else None
+
+
+def _require_present(waiter: Waiter) -> None:
+    if waiter.is_ended:
+        raise NotReady("the connection is being closed")

@@ -1,0 +1,211 @@
+"""The tickets of all nodes for the keys of which this node is a primary (`waiters.py`).
+
+There is one rule. If the own copy of a key has n elements, its n oldest tickets are woken, each
+once for each state of that copy. So one push wakes one waiter, a waiter that leaves passes its turn
+on, and a copy that is out of date keeps nobody busy.
+"""
+
+import asyncio
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final, NamedTuple
+
+from dynamo.core.codec import clock_of, decode_siblings
+from dynamo.core.datatypes.join import content_now, values_of
+from dynamo.core.figures import Count, Figure
+from dynamo.core.ids import NodeId, check_encoded_key
+from dynamo.errors import DynamoError, NotReady, Overloaded
+from dynamo.node.calls import DONE
+from dynamo.node.host import Host
+from dynamo.node.part import Asked, Handlers, Job, Part
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
+from dynamo.storage.companions import Change
+from dynamo.storage.engine import Operation
+from dynamo.storage.objects import ObjectStore
+
+RENEWAL_S: Final = 1.0
+"""How often a node renews the lease of its tickets. Also the time limit for an answer."""
+
+LEASE_S: Final = 3 * RENEWAL_S
+
+TICKETS_BYTES_MAX: Final = 64 * 2**20
+"""For the tickets of one node. It issues half as many, since removals may arrive after them."""
+
+_TICKET_BYTES: Final = 512  # in memory, besides its key
+_KEYS_AT_ONCE: Final = 64
+_WOKEN_MAX: Final = 256  # for one key. Their pops change it, which wakes the next ones
+
+
+def ticket_bytes(key: bytes) -> int:
+    """The memory of a ticket for an encoded key."""
+    return _TICKET_BYTES + len(key)
+
+
+class _Turn(NamedTuple):
+    """A ticket in the order of its queue."""
+
+    since_ms: int
+    node: NodeId
+    number: int
+    kind: str
+
+
+@dataclass(slots=True)
+class _WaitQueue:
+    """The tickets for one key, and those that were woken since its copy has had this clock."""
+
+    turns: list[_Turn] = field(default_factory=list)
+    woken: set[_Turn] = field(default_factory=set)
+    clock: bytes = b""
+
+
+@dataclass(slots=True)
+class _TicketLease:
+    """The tickets of one node, by their numbers."""
+
+    tickets: dict[int, Ticket] = field(default_factory=dict)
+    size_bytes: int = 0
+    until_s: float = 0.0
+
+
+class WaitQueues(Part):
+    """Keeps tickets in memory, and follows the own copies as a `Companion`."""
+
+    def __init__(self, objects: ObjectStore, host: Host) -> None:
+        self._objects = objects
+        self._host = host
+        self._loop = asyncio.get_running_loop()
+        self._queues = defaultdict[bytes, _WaitQueue](_WaitQueue)
+        self._leases: dict[NodeId, _TicketLease] = {}
+        self._has_leases = asyncio.Event()
+        self._due: dict[bytes, None] = {}
+        self._wake_ups = 0
+        objects.add_companion(self)
+
+    def handlers(self) -> Handlers:
+        return {ChangeTickets: self._change}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"expire tickets": self._expire}
+
+    def figures(self) -> Sequence[Figure]:
+        return [Count("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)]
+
+    # -- the own copies --------------------------------------------------------------------------
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Wake while the commit is under way. A pop builds on it, and waits for the disk."""
+        for change in changes if self._queues else ():
+            if change.key in self._queues:
+                self._look_soon(change.key)
+        return lambda: None
+
+    def remembers(self, key: bytes) -> bool:
+        """Tickets say nothing about objects."""
+        return False
+
+    def in_doubt(self, place: bytes) -> None:
+        """An older state may be back, with elements that a failed pop had taken."""
+        for key in () if self._due else self._queues:
+            self._look_soon(key)
+
+    # -- tickets ---------------------------------------------------------------------------------
+
+    def _change(self, request: ChangeTickets, asked: Asked) -> None:
+        node = asked.node
+        if request.is_first:
+            self._end_lease(node)
+            self._leases[node] = _TicketLease()
+            self._has_leases.set()
+        if (lease := self._leases.get(node)) is None:
+            raise NotReady(f"the tickets of {node} are lost")
+        lease.until_s = self._host.clock_s() + LEASE_S
+        for number in request.removed:
+            self._remove(node, lease, number)
+        for ticket in request.added:
+            self._remove(node, lease, ticket.number)
+            self._add(node, lease, ticket)
+        asked.respond(DONE)
+
+    def _add(self, node: NodeId, lease: _TicketLease, ticket: Ticket) -> None:
+        check_encoded_key(ticket.key)
+        if lease.size_bytes >= TICKETS_BYTES_MAX:
+            raise Overloaded(f"{node} has too many tickets")
+        lease.tickets[ticket.number] = ticket
+        lease.size_bytes += ticket_bytes(ticket.key)
+        insort(self._queues[ticket.key].turns, _turn_of(node, ticket))
+        self._look_soon(ticket.key)
+
+    def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
+        if (ticket := lease.tickets.pop(number, None)) is None:
+            return
+        lease.size_bytes -= ticket_bytes(ticket.key)
+        queue = self._queues[ticket.key]
+        queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _turn_of(node, ticket))))
+        if queue.turns:
+            self._look_soon(ticket.key)
+        else:
+            del self._queues[ticket.key]
+
+    def _end_lease(self, node: NodeId) -> None:
+        if (lease := self._leases.pop(node, None)) is not None:
+            for number in [*lease.tickets]:
+                self._remove(node, lease, number)
+
+    async def _expire(self) -> None:
+        await self._has_leases.wait()
+        await asyncio.sleep(RENEWAL_S)
+        for node, lease in [*self._leases.items()]:
+            if lease.until_s < self._host.clock_s():
+                self._end_lease(node)
+        if not self._leases:
+            self._has_leases.clear()
+
+    # -- waking ----------------------------------------------------------------------------------
+
+    def _look_soon(self, key: bytes) -> None:
+        if not self._due:
+            self._loop.call_soon(self._look)
+        self._due[key] = None
+
+    def _look(self) -> None:
+        numbers = defaultdict[NodeId, list[int]](list)
+        for key in [*islice(self._due, _KEYS_AT_ONCE)]:
+            del self._due[key]
+            for turn in self._to_wake(key, self._queues[key]) if key in self._queues else ():
+                numbers[turn.node].append(turn.number)
+        if self._due:
+            self._loop.call_soon(self._look)
+        for node, some in numbers.items():
+            self._wake_ups += len(some)
+            self._host.send(node, WakeTickets(some), RENEWAL_S, self._on_reply)
+
+    def _to_wake(self, key: bytes, queue: _WaitQueue) -> list[_Turn]:
+        try:
+            state = self._objects.newest(key) or b""
+            if (clock := state and clock_of(state)) != queue.clock:
+                queue.clock, queue.woken = clock, set()
+            content = content_now(values_of(decode_siblings(state)), self._host.cluster_ms)
+        except DynamoError:  # the copy is damaged, and a pop asks the others
+            first = queue.turns[:1]
+        else:
+            if content is None:
+                return []
+            fitting = (turn for turn in queue.turns if turn.kind == content.kind)
+            first = [*islice(fitting, min(len(content.root.children), _WOKEN_MAX))]
+        turns = [turn for turn in first if turn not in queue.woken]
+        queue.woken.update(turns)
+        return turns
+
+    def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
+        """The waiters of a silent node must not hold up the others. It sends its tickets again."""
+        if isinstance(reply, DynamoError):
+            self._end_lease(node)
+
+
+def _turn_of(node: NodeId, ticket: Ticket) -> _Turn:
+    return _Turn(ticket.since_ms, node, ticket.number, ticket.kind)

@@ -1,0 +1,225 @@
+"""The clients of this node that wait for an element, and their tickets at the primaries.
+
+A waiter is only woken, and then pops as any client does. So no element depends on what is here:
+a wrong wake-up costs one empty pop. None is missed, for these reasons:
+
+1. A waiter has a ticket at a majority of its key's primaries, so every acknowledged push reaches a
+   node that has the ticket. Tickets follow when primaries fail, return or move.
+2. A primary wakes by what its copy holds (`wait_queues.py`), so a ticket may come after the push.
+3. Whenever a message fails, or a primary has lost the tickets, it is sent all of them again.
+
+All tickets of one node at one primary share a lease, so idle waiters cost one message for each
+peer and second, however many they are.
+"""
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final, NamedTuple
+
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.figures import Figure, Gauge
+from dynamo.core.ids import Bucket, Key, NodeId, encode_key
+from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.calls import DONE
+from dynamo.node.host import Host
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handlers, Job, Part, answered_by
+from dynamo.node.waiting.wait_queues import RENEWAL_S, TICKETS_BYTES_MAX, ticket_bytes
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.waiting import ChangeTickets, Ticket, WakeTickets
+
+_MESSAGE_BYTES_MAX: Final = 64 * 2**10
+_ROUTED_AT_ONCE: Final = 512
+
+
+class Waiter:
+    """One blocking pop.
+
+    Attributes:
+        ready: the keys for which it was woken.
+        is_ended: its client has gone, or is being sent away.
+        event: set when either changes.
+    """
+
+    def __init__(self) -> None:
+        self.ready: set[Key] = set()
+        self.is_ended = False
+        self.event = asyncio.Event()
+
+    def end(self) -> None:
+        """Let it begin no further pop."""
+        self.is_ended = True
+        self.event.set()
+
+
+class _Issued(NamedTuple):
+    waiter: Waiter
+    key: Key
+    ticket: Ticket
+    holders: Sequence[NodeId] = ()
+
+
+@dataclass(slots=True)
+class _TicketFeed:
+    """The tickets for one primary. One message is under way at a time.
+
+    Attributes:
+        unsent: the numbers of those that were added or removed since.
+        is_first: see `ChangeTickets`.
+        has_failed: nothing is sent before the next renewal.
+    """
+
+    tickets: dict[int, Ticket] = field(default_factory=dict)
+    unsent: set[int] = field(default_factory=set)
+    is_first: bool = True
+    is_sending: bool = False
+    has_failed: bool = False
+
+    def next_message(self) -> ChangeTickets:
+        message, size_bytes = ChangeTickets(self.is_first, [], []), 0
+        while self.unsent and size_bytes < _MESSAGE_BYTES_MAX:
+            if (ticket := self.tickets.get(number := self.unsent.pop())) is None:
+                message.removed.append(number)
+            else:
+                message.added.append(ticket)
+            size_bytes += ticket_bytes(ticket.key if ticket else b"")
+        self.is_first = False
+        return message
+
+
+class Waiters(Part):
+    """Issues tickets, keeps them at the right primaries, and takes their wake-ups."""
+
+    def __init__(self, view: ClusterView, host: Host) -> None:
+        self._view = view
+        self._host = host
+        self._loop = asyncio.get_running_loop()
+        self._numbers = count()
+        self._issued: dict[int, _Issued] = {}
+        self._feeds: dict[NodeId, _TicketFeed] = {}
+        self._size_bytes = 0
+        self._waiting = 0
+        self._reachable: set[NodeId] = set()
+        self._is_view_changed = False
+        self._has_tickets = asyncio.Event()
+        view.on_change.append(self._on_view_change)
+        view.on_return.append(self._on_view_change)
+        view.on_placement.append(self._on_view_change)
+
+    def __len__(self) -> int:
+        return self._waiting
+
+    def handlers(self) -> Handlers:
+        return {WakeTickets: answered_by(self._wake)}
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"renew tickets": self._renew}
+
+    def figures(self) -> Sequence[Figure]:
+        return [Gauge("blocked_clients", "clients that wait in a blocking pop", self.__len__)]
+
+    @contextmanager
+    def waiting(self, waiter: Waiter, keys: Sequence[Key], kind: Kind) -> Iterator[None]:
+        """Wake a waiter whenever one of the keys has an element for it.
+
+        Raises:
+            Overloaded: too many wait.
+        """
+        since_ms = self._host.cluster_ms()
+        tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]
+        size_bytes = sum(ticket_bytes(ticket.key) for ticket in tickets)
+        if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
+            raise Overloaded("clients wait for too many keys at this node; use another node")
+        for key, ticket in zip(keys, tickets, strict=True):
+            self._route(_Issued(waiter, key, ticket))
+        self._size_bytes += size_bytes
+        self._waiting += 1
+        self._has_tickets.set()
+        try:
+            yield
+        finally:
+            self._size_bytes -= size_bytes
+            self._waiting -= 1
+            for ticket in tickets:
+                self._withdraw(self._issued.pop(ticket.number))
+
+    def _wake(self, request: WakeTickets) -> Done:
+        for issued in filter(None, map(self._issued.get, request.numbers)):
+            issued.waiter.ready.add(issued.key)
+            issued.waiter.event.set()
+        return DONE
+
+    # -- where the tickets are -------------------------------------------------------------------
+
+    def _route(self, issued: _Issued) -> None:
+        """Give a ticket to the primaries that should have it now."""
+        ticket = issued.ticket
+        routed = issued._replace(holders=self._holders(issued.key, ticket.key))
+        self._issued[ticket.number] = routed
+        if routed != issued:
+            self._withdraw(issued)
+            for node in routed.holders:
+                self._changing(node, ticket.number).tickets[ticket.number] = ticket
+
+    def _holders(self, key: Key, encoded: bytes) -> list[NodeId]:
+        """The first majority of the primaries that can be reached; all while the key moves."""
+        properties = self._view.properties.of(Bucket(key.bucket_type, key.bucket))
+        if properties is None:
+            return []
+        route = self._view.route(encoded, properties.n_val, sloppy=False)
+        nodes = [node for node, _ in route.slots]
+        return nodes if route.preference.sets else nodes[: len(route.preference.primaries) // 2 + 1]
+
+    def _withdraw(self, issued: _Issued) -> None:
+        for node in issued.holders:
+            del self._changing(node, issued.ticket.number).tickets[issued.ticket.number]
+
+    def _on_view_change(self, *_: object) -> None:
+        self._is_view_changed = True
+
+    async def _renew(self) -> None:
+        await self._has_tickets.wait()
+        await asyncio.sleep(RENEWAL_S)
+        for node, feed in [*self._feeds.items()]:
+            feed.has_failed = False
+            if feed.tickets:
+                self._send_soon(node, feed)
+            elif not feed.is_sending:
+                del self._feeds[node]
+        if not (self._feeds or self._issued):
+            self._has_tickets.clear()
+        if self._is_view_changed or self._reachable != self._view.reachable:
+            self._is_view_changed, self._reachable = False, set(self._view.reachable)
+            for done, number in enumerate([*self._issued], 1):
+                if number in self._issued:
+                    self._route(self._issued[number])
+                if done % _ROUTED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
+
+    # -- sending ---------------------------------------------------------------------------------
+
+    def _changing(self, node: NodeId, number: int) -> _TicketFeed:
+        """The feed in which the caller adds or removes a ticket."""
+        feed = self._feeds.get(node) or self._feeds.setdefault(node, _TicketFeed())
+        feed.unsent.add(number)
+        self._send_soon(node, feed)
+        return feed
+
+    def _send_soon(self, node: NodeId, feed: _TicketFeed) -> None:
+        if not (feed.is_sending or feed.has_failed):
+            feed.is_sending = True
+            self._loop.call_soon(self._send, node, feed)
+
+    def _send(self, node: NodeId, feed: _TicketFeed) -> None:
+        self._host.send(node, feed.next_message(), RENEWAL_S, self._on_reply)
+
+    def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
+        feed = self._feeds[node]
+        feed.is_sending = False
+        if isinstance(reply, DynamoError):
+            feed.unsent, feed.is_first, feed.has_failed = set(feed.tickets), True, True
+        elif feed.unsent:
+            self._send_soon(node, feed)

@@ -1,0 +1,33 @@
+"""The pops of `core/commands/pops.py` outside of a MULTI, where they may wait."""
+
+from functools import partial
+
+from dynamo.api.pops import PopClient, Waiter
+from dynamo.core.commands.command import Caller, Row, Words
+from dynamo.core.commands.pops import PARSERS, PopParser
+from dynamo.core.commands.replies import NO_ARRAY, Reply
+from dynamo.resp.commands.command import TIMEOUT_S, Client, Runner
+
+
+def runner(row: Row[Caller]) -> Runner | None:
+    """What runs a command alone, if it is such a pop."""
+    return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
+
+
+async def _run(row: Row[Caller], parse: PopParser, client: Client, words: Words) -> Reply:
+    request, logins, waiter = parse(client, words), client.api.logins, Waiter()
+    login = client.credentials, client.origin
+    logins.count(*login, len(request.keys) - 1)  # the session has counted one
+    check = partial(logins.check, *login, row.needs_for(words), client.database, keys=0)
+    if request.wait_s:
+        client.waiter = waiter
+        client.on_wait()
+    try:
+        popped = await client.api.pops.pop(
+            request, PopClient(waiter, client.memory, TIMEOUT_S, check)
+        )
+    finally:
+        client.is_leaving |= waiter.is_ended
+    if popped is None:
+        return NO_ARRAY if request.wait_s else request.missing
+    return request.plan(client, popped.key).render([popped.outcome])

@@ -1,0 +1,41 @@
+"""Waiting in blocking pops (`node/waiting/waiters.py`)."""
+
+from msgspec import Struct
+
+from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Request, request
+
+
+class Ticket(Struct, frozen=True, array_like=True, gc=False):
+    """One client's wait for one key.
+
+    Attributes:
+        number: unique at the client's node.
+        key: encoded.
+        kind: that the key must have.
+        since_ms: by the cluster's time. The oldest ticket is woken first.
+    """
+
+    number: int
+    key: bytes
+    kind: str
+    since_ms: int
+
+
+@request(140, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class ChangeTickets(Request[Done]):
+    """Changes the sender's tickets at a primary of their keys, and renews their lease.
+
+    Attributes:
+        is_first: it replaces all earlier ones. Any other fails if the primary has lost those.
+    """
+
+    is_first: bool
+    added: Items[Ticket]
+    removed: Items[int]
+
+
+@request(141, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class WakeTickets(Request[Done]):
+    """The sender's copies have an element for each of these tickets."""
+
+    numbers: Items[int]
