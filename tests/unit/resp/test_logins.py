@@ -26,7 +26,8 @@ async def user(at, name, permissions=(), bucket="0", **change):
 
 def example(command):
     name = command.name.split("|")
-    return (*name, *["1"] * (abs(command.arity) - len(name)))
+    word = "0.001" if command.name.startswith("b") else "1"  # also the timeout of a blocking pop
+    return (*name, *[word] * (abs(command.arity) - len(name)))
 
 
 def code(reply):

@@ -1,0 +1,151 @@
+"""Blocking pops on whole nodes: who is woken, and what a waiter survives."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dynamo.core.moves.changes import Changes
+from dynamo.node.waiting.wait_queues import LEASE_S
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.links import Cut
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.world import until
+from tests.simulation.test_promises import KEY, THREE, say, story
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+FOUR = replace(THREE, nodes=4)
+POP, PUSH = "BZPOPMIN", "ZADD {} 1 {}"
+
+
+async def waiting(world, node, keys="k", wait_s=0):
+    """The task of a pop whose tickets have arrived."""
+    waiters = world.node(node).waiters
+    before, task = len(waiters), asyncio.create_task(say(world, node, f"{POP} {keys} {wait_s}"))
+    await until(lambda: len(waiters) > before, within_s=5)
+    await asyncio.sleep(0.2)
+    return task
+
+
+async def is_served(world, task, through, element="job", within_s=0.2):
+    assert await say(world, through, PUSH.format("k", element)) == 1
+    return (await asyncio.wait_for(task, within_s))[:2] == ["k", element]
+
+
+def without_copy(world, nodes):
+    (node,) = set(world.names) - set(nodes)
+    return node
+
+
+def messages(world):
+    return sum(node.links.server.requests_in for node in world.running())
+
+
+def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
+    @story(FOUR, level=4)
+    async def _(world, *nodes):
+        tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
+        for number, task in enumerate(tasks):
+            assert await is_served(world, task, nodes[number % 3], f"job{number}")
+        figures = [one for node in world.running() for one in node.figures]
+        assert sum(one.read() for one in figures if one.name == "wake_ups_sent") <= 3 * len(tasks)
+
+
+def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
+    @story(level=4)
+    async def _(world, first, second, third):
+        for number in range(4):
+            both = await waiting(world, first, f"a{number} b{number}")
+            others = [await waiting(world, second, f"{key}{number}", 2) for key in "ab"]
+            pushes = [PUSH.format(f"{key}{number}", key) for key in "ab"]
+            await asyncio.gather(*[say(world, third, push) for push in pushes])
+            replies = await asyncio.gather(both, *others)
+            assert sorted(reply[1] for reply in replies if reply) == ["a", "b"]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
+    @story(FOUR, level=4)
+    async def _(world, *nodes):
+        task = await waiting(world, without_copy(world, nodes))
+        world.crash(nodes[0], silent=is_silent)
+        await until(
+            lambda: all(nodes[0] not in one.view.reachable for one in world.running()), within_s=9
+        )
+        assert await is_served(world, task, nodes[2])
+
+
+def test_a_waiter_survives_a_restart_of_all_primaries():
+    @story(FOUR, level=4)
+    async def _(world, *nodes):
+        task = await waiting(world, without_copy(world, nodes))
+        for node in nodes:
+            world.crash(node)
+        await world.start_all()
+        assert await is_served(world, task, nodes[0], within_s=3)
+
+
+def test_a_waiter_follows_its_key_to_other_nodes():
+    @story(replace(THREE, nodes=5), level=4)
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        await changed(world, Changes(leave=(first, second)))
+        await until(
+            lambda: {first, second}.isdisjoint(primaries(world.node(third), KEY)), within_s=120
+        )
+        assert await is_served(world, task, third, within_s=2)
+
+
+def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
+    @story(level=4)
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        world.network.cut(first, second, Cut.REFUSE)
+        world.network.cut(second, first, Cut.REFUSE)
+        await until(lambda: first not in world.node(second).view.reachable, within_s=9)
+        assert await is_served(world, task, second, within_s=1)
+
+
+def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
+    @story(FOUR, level=4)
+    async def _(world, *nodes):
+        paused = without_copy(world, nodes)
+        older, younger = await waiting(world, paused), await waiting(world, nodes[2])
+        world.freeze(paused)
+        assert await is_served(world, younger, nodes[0], within_s=1.5)
+        await asyncio.sleep(2 * LEASE_S)
+        world.thaw(paused)
+        await world.all_well()
+        assert await is_served(world, older, nodes[0], within_s=3)
+
+
+def test_a_waiter_survives_a_flush():
+    @story(level=4)
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        assert await redis(world, first, "SET other 1", "FLUSHDB") == ["OK", "OK"]
+        assert await is_served(world, task, second, within_s=2)
+
+
+def test_idle_waiters_cost_no_messages_of_their_own():
+    @story(level=4)
+    async def _(world, first, *_):
+        async def in_ten_seconds():
+            before = messages(world)
+            await asyncio.sleep(10)
+            return messages(world) - before
+
+        without = await in_ten_seconds()
+        pops = asyncio.gather(*[say(world, first, f"{POP} k{at} 14") for at in range(300)])
+        await asyncio.sleep(3)
+        assert len(world.node(first).waiters) == 300
+        assert await in_ten_seconds() < without + 100
+        assert await pops == [None] * 300
+
+
+def test_below_level_4_no_pop_blocks():
+    @story(level=3)
+    async def _(world, first, *_):
+        assert "needs level 4" in await say(world, first, "BZPOPMIN k 1")
