@@ -86,6 +86,9 @@ _Bytes = Annotated[
         ge=2**20, le=2**46, description="a whole number of bytes, 1 MiB (1048576) to 64 TiB"
     ),
 ]
+_ByteRate = Annotated[
+    int, msgspec.Meta(ge=0, le=2**40, description="a whole number of bytes a second, 0 to 1 TiB")
+]
 _WaveBytes = Annotated[
     int, msgspec.Meta(ge=1, le=2**46, description="a whole number of bytes, 1 to 64 TiB")
 ]
@@ -317,6 +320,8 @@ class NodeConfig:
             client requests is below this, in milliseconds. Raise it for faster moves and repair.
         foreground_p99_ms_max: background work slows down while the 99th percentile of client
             requests is above this, in milliseconds, or above 1.5 times its value without such work.
+        refill_bytes_per_s_min: the rate at which this node sends or receives lost replicas however
+            slow requests get: in a refill, and when a dead node is replaced. 0: requests go first.
         wave_bytes_max: how much a node copies in one wave of a move; at least four partitions. The
             setting of the node that proposes the wave counts.
         clock_offset_s: for experiments: seconds by which this node's wall clock is wrong. Timeouts
@@ -373,6 +378,7 @@ class NodeConfig:
     tombstone_collection: _Switch = True
     foreground_p99_ms_min: _Milliseconds = 3.0
     foreground_p99_ms_max: _Milliseconds = 100.0
+    refill_bytes_per_s_min: _ByteRate = 32 * 2**20
     wave_bytes_max: _WaveBytes = WAVE_BYTES_MAX
     clock_offset_s: _ClockOffset = 0.0
     log_level: _LogLevel = "info"

@@ -7,7 +7,7 @@ from rich.filesize import decimal
 
 from dynamo.commands.printing import printable, table_of
 from dynamo.core.moves.report import MoveStatus, NodeShare, Preview, State
-from dynamo.core.reports.wording import grouped
+from dynamo.core.reports.wording import duration, grouped
 from dynamo.terminal.console import plain_console
 
 _PARTITIONS_SHOWN_MAX: Final = 12
@@ -64,13 +64,6 @@ def progress(status: MoveStatus) -> str:
     return (
         f"{status.copies_done} of {copies} copies done, {decimal(status.bytes_left)} left{estimate}"
     )
-
-
-def duration(seconds: float) -> str:
-    """A rough time."""
-    if seconds < 90:
-        return f"{max(seconds, 1):.0f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
 
 
 def _in_state(status: MoveStatus, state: State) -> list[str]:

@@ -331,6 +331,7 @@ class Assembly(ABC):
             self.stores.objects,
             self.stats.counters,
             state_bytes_max=self.config.siblings_bytes_max,
+            on_backlog=self.stores.inflow.note_hints,
         )
 
     def _make_links(self, wire: Wire, frame_bytes_max: int) -> Links:

@@ -31,8 +31,9 @@ from dynamo.node.placement.steering import Steering
 from dynamo.node.placement.surveys import Surveys
 from dynamo.node.placement.voter import Voter
 from dynamo.node.stores import Stores
+from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.new_replicas import Copying
-from dynamo.node.sync.pace import Pace
+from dynamo.node.sync.pace import Pace, RefillMeter
 from dynamo.node.sync.partition_copier import PartitionCopier
 from dynamo.node.sync.partition_pages import Inventory
 from dynamo.node.sync.refilling import Refilling
@@ -92,11 +93,20 @@ class Elasticity:
             disk_was_lost=stores.refill.disk_was_lost,
             has_witnesses=has_witnesses,
         )
+        budget = CopyBudget(view, pacer, refill_bytes_per_s_min=config.refill_bytes_per_s_min)
+        meter = RefillMeter(clock_s, lambda: pulling.pulled_bytes)
         streaming = Streaming(
-            view, stores.objects, pulling, pacer, message_bytes_max=config.siblings_bytes_max
+            view, stores.objects, pulling, budget, message_bytes_max=config.siblings_bytes_max
         )
         copier = PartitionCopier(
-            view, stores.trees, stores.objects, pulling, streaming, send, call_timeout_s=timeout_s
+            view,
+            stores.trees,
+            stores.objects,
+            pulling,
+            streaming,
+            budget,
+            send,
+            call_timeout_s=timeout_s,
         )
         self._pace = Pace(engine, clock_s)
         self.copying = Copying(view, copier, self._pace)
@@ -125,10 +135,10 @@ class Elasticity:
             self.plans,
             self._steering,
             streaming,
-            Refilling(view, stores.refill, copier, counters),
+            Refilling(view, stores, copier, meter, counters),
             Inventory(
                 stores.trees,
-                pacer,
+                budget,
                 partitions=view.ring.partitions,
                 page_bytes_max=pulling.page_bytes_max,
             ),

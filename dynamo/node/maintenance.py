@@ -13,6 +13,7 @@ from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
 from dynamo.node.part import Part
+from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrubbing import Scrubbing
@@ -100,7 +101,7 @@ class Maintenance:
         self.handoff = Handoff(
             view,
             stores.hints,
-            send,
+            PutBatches(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
             self.pacer,
             tasks,
             counters,
@@ -122,7 +123,7 @@ class Maintenance:
             replica_timeout_s=call_timeout_s,
             hint_age_s_max=config.hint_age_s_max,
         )
-        tree_answers = TreeAnswers(view, stores.trees, counters)
+        tree_answers = TreeAnswers(view, stores.trees, counters, stores.inflow)
         self.anti_entropy = AntiEntropy(
             view,
             stores.trees,

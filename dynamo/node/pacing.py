@@ -19,6 +19,9 @@ a factor of 100 between machines and loads, so it is measured, in a *lull*: one 
 which the rate is the lowest. All nodes with requests have it at the same time of the wall clock. A
 node that measured alone would take what the work of others costs as normal, and add its own on top.
 TCP BBR has this problem with its round trip time, and the same solution (ProbeRTT).
+
+While partitions move, the factor is 2.5. Copies that restore a lost replica also have a least rate,
+whatever the latencies are (`sync/copy_budget.py`).
 """
 
 import asyncio
@@ -53,6 +56,12 @@ GROWTH = 1.2
 
 TARGET_FACTOR = 1.5
 """Much less would be within the noise of a percentile, and keep the rate near its minimum."""
+
+MOVING_TARGET_FACTOR = 2.5
+"""A request that meets a page of a copy waits about as long as a slow request takes. With less,
+only one request in a hundred could meet a page, however idle the node is."""
+
+_MOVING_S = 2.0  # so long after the last page
 
 TARGET_S_MIN = 0.003
 """Shorter latencies only show how the machine schedules processes."""
@@ -116,7 +125,9 @@ class Pacer(Part):
         self._lull_until_s = 0.0
         self._is_lull = False
         self._lull_p99s_s: deque[float] = deque(maxlen=_LULLS_KEPT)
-        self._next_s = self._guaranteed_s = clock_s()
+        self._next_s = clock_s()
+        self._guaranteed_s = {"copies": self._next_s, "other": self._next_s}
+        self._moving_until_s = -math.inf
 
     def jobs(self) -> Mapping[str, Job]:
         return {"pacing": self.step}
@@ -143,12 +154,17 @@ class Pacer(Part):
     @property
     def target_s(self) -> float:
         """The highest 99th percentile of latencies that background work may cause."""
-        return min(max(TARGET_FACTOR * self.quiet_p99_s, self._p99_s_min), self._p99_s_max)
+        factor = MOVING_TARGET_FACTOR if self._clock_s() < self._moving_until_s else TARGET_FACTOR
+        return min(max(factor * self.quiet_p99_s, self._p99_s_min), self._p99_s_max)
 
     @property
-    def burst(self) -> float:
+    def is_light(self) -> bool:
+        """Whether clients leave the node nearly idle."""
+        return self._is_light
+
+    def burst(self, rate_min: float = 0.0) -> float:
         """The units that may be done at once."""
-        return self.rate * _BURST_S
+        return max(self.rate, rate_min) * _BURST_S
 
     def observe(self, latency_s: float) -> None:
         """Record the latency of a client's request."""
@@ -189,13 +205,23 @@ class Pacer(Part):
         """Count work that is done already. Returns how long to wait before more is done."""
         return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
 
-    def _charge_s(self, units: float, rate_min: float) -> float:
+    def charge_copy_ms(self, units: float, rate_min: float) -> int:
+        """`charge_ms` for a page of a partition. Other work takes nothing of its `rate_min`."""
+        if not units:
+            return 0
+        if not rate_min:
+            self._moving_until_s = self._clock_s() + _MOVING_S
+        return max(int(1000 * self._charge_s(units, rate_min, "copies")), 0)
+
+    def _charge_s(self, units: float, rate_min: float, kind: str = "other") -> float:
         now_s = self._clock_s()
         begin_s = now_s - _BURST_S
         next_s = self._end_s(max(self._next_s, begin_s), units)
-        guaranteed_s = max(self._guaranteed_s, begin_s) + units / rate_min if rate_min else math.inf
+        guaranteed_s = (
+            max(self._guaranteed_s[kind], begin_s) + units / rate_min if rate_min else math.inf
+        )
         if guaranteed_s < next_s:
-            next_s = self._guaranteed_s = guaranteed_s
+            next_s = self._guaranteed_s[kind] = guaranteed_s
         else:
             self._next_s = next_s
             self.units += units

@@ -16,6 +16,7 @@ from dynamo.errors import StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
+from dynamo.node.repair.inflow import Inflow
 from dynamo.node.tombstones.watch import Watch
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
@@ -38,6 +39,7 @@ class Stores(Part):
         deleted: the list of its copies that are tombstones.
         watch: records when values were removed.
         refill: whether the data is complete again after the disk was lost.
+        inflow: whether missing data is arriving in bulk.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class Stores(Part):
             on_change=self.watch.hint_changed,
         )
         self.refill = Refill(engine, view, has_anti_entropy=config.anti_entropy)
+        self.inflow = Inflow(clock_s)
 
     def figures(self) -> Sequence[Figure]:
         hints, objects, engine = self.hints, self.objects, self._engine

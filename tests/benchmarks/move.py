@@ -41,8 +41,8 @@ from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
 from dynamo.node.pacing import Pacer
+from dynamo.node.sync.copy_budget import BUSY_PAGE_BYTES_MAX
 from dynamo.node.sync.pulling import UNIT_BYTES
-from dynamo.node.sync.streaming import PAGE_BYTES_MAX
 from dynamo.node.tasks import Tasks
 from dynamo.settings import Settings
 from tests.benchmarks.figures import bench, tell
@@ -209,9 +209,9 @@ async def _paced_bytes_per_s(requests_per_s, loop):
 
     async def copy():
         nonlocal copied_bytes
-        copied_bytes += PAGE_BYTES_MAX
-        pause_s = pacer.charge_ms(PAGE_BYTES_MAX / UNIT_BYTES) / 1000
-        await asyncio.sleep(max(pause_s, PAGE_BYTES_MAX / 100e6))
+        copied_bytes += BUSY_PAGE_BYTES_MAX
+        pause_s = pacer.charge_copy_ms(BUSY_PAGE_BYTES_MAX / UNIT_BYTES, 0) / 1000
+        await asyncio.sleep(max(pause_s, BUSY_PAGE_BYTES_MAX / 100e6))
 
     tasks = Tasks(tasks_max=3)
     for job, duration_s in (pacer.step, 0), (request, 30), (copy, 300):

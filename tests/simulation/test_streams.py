@@ -178,6 +178,7 @@ def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dro
         return confirmed
 
     async def scenario(world):
+        world.machines["n3"].level_max = 3  # no root confirms a partition
         await filled(world, KEYS[:40])
         await grown(world)
         await all_in_place(world, KEYS[:40])

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from dynamo.core.reports.evidence import Evidence, Finding, Tone
 from dynamo.core.reports.quorum_rules import Outlook
-from dynamo.core.reports.wording import listed, many, subject, them
+from dynamo.core.reports.wording import duration, listed, many, subject, them
 
 SAFE = "Data is safe"
 
@@ -157,6 +157,16 @@ def moves(seen: Evidence) -> Iterator[Finding]:
             "Yes.",
             f"If this lasts, run `dynamo cluster change --join {min(waiting)}`.",
         )
+
+
+def refill_rates(seen: Evidence) -> Iterator[Finding]:
+    """How fast the nodes that lost their disks get their data back."""
+    for node in sorted(seen.where(lambda vitals: vitals.refill_bytes_per_s)):
+        rate, left_s = seen.vitals[node].refill_bytes_per_s, seen.vitals[node].refill_left_s
+        said = f"{node} is being refilled at "
+        said += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
+        said += f", with about {duration(left_s)} left." if left_s else "."
+        yield Finding(Tone.OK, _safe(seen), said, "Yes. This ends by itself.", "Nothing.")
 
 
 def handoff(seen: Evidence) -> Iterator[Finding]:

@@ -83,6 +83,7 @@ def judge(situation: Situation) -> Verdict:
         *node_rules.wrong_clocks(seen),
         *node_rules.certificates(seen),
         *region_rules.regions(seen),
+        *replica_rules.refill_rates(seen),
         *replica_rules.moves(seen),
         *node_rules.failed_requests(seen),
         *replica_rules.handoff(seen),

@@ -73,6 +73,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
         room_bytes: how much more fits.
         stalled_s: for at least so long writes have waited for its disk, and none was stored.
         refills: it lost its disk and does not have all its data back.
+        refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
+        refill_left_s: an estimate of the time until all has; null if unknown.
         is_empty: it surely holds no key.
         keys_repaired: by reads and by anti-entropy, since its start.
         evicted_keys: that it deleted to free space, since its start; null before 0.4.0.
@@ -102,6 +104,8 @@ class Vitals(Struct, frozen=True, kw_only=True):
     stalled_s: Amount = 0
     hints: Sequence[KeptHints] = ()
     refills: bool = False
+    refill_bytes_per_s: Whole = 0
+    refill_left_s: Whole | None = None
     is_empty: bool = False
     keys_repaired: Whole = 0
     evicted_keys: Whole | None = None

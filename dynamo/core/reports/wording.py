@@ -50,3 +50,10 @@ def subject(nodes: Collection[str], one: str, more: str) -> str:
 def them(nodes: Collection[str]) -> str:
     """The pronoun for nodes."""
     return "it" if len(nodes) == 1 else "them"
+
+
+def duration(seconds: float) -> str:
+    """A rough time."""
+    if seconds < 90:
+        return f"{max(seconds, 1):.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"

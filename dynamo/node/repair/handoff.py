@@ -20,7 +20,9 @@ import asyncio
 import contextlib
 import enum
 import logging
+from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate
 
 from dynamo.core.codec import clock_of
 from dynamo.core.ids import NodeId
@@ -31,6 +33,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
+from dynamo.node.sync.pulling import UNIT_BYTES
 from dynamo.node.tasks import Tasks, woken
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -44,6 +47,9 @@ BATCH = 64
 
 BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
+
+UNIT_HINTS = 8
+"""So many small hints are one unit of the pacer, since they share a message and a commit."""
 
 WAITERS_MAX = 100
 """Maximum number of callers that wait for hints to be delivered."""
@@ -84,7 +90,7 @@ class Handoff(Part):
         Args:
             view: the cluster.
             hints: the hints of this node.
-            send: sends a request to a node.
+            send: sends a request to a node, and joins the writes of one turn of the loop.
             pacer: limits background work.
             tasks: own the deliveries; at most one per target.
             counters: count hints that were sent to other nodes than their target.
@@ -192,15 +198,12 @@ class Handoff(Part):
 
     async def _deliver_some(self, rows: Sequence[HintRow]) -> list[_Outcome]:
         """Send hints from the start of `rows`, as many as may be on their way at once."""
-        sending: list[asyncio.Future[_Outcome]] = []
-        size_bytes = 0
-        for row in rows:
-            size_bytes += row.size_bytes
-            if sending and size_bytes > BATCH_BYTES:
-                break
-            await self._pacer.admit()
-            sending.append(self._deliver(row))
-        return await asyncio.gather(*sending)
+        sizes_bytes = [*accumulate(row.size_bytes for row in rows)]
+        count = max(bisect_right(sizes_bytes, BATCH_BYTES), 1)
+        await self._pacer.admit(
+            min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)
+        )
+        return await asyncio.gather(*map(self._deliver, rows[:count]))
 
     def _deliver(self, row: HintRow) -> "asyncio.Future[_Outcome]":
         """Send a hint, and drop it after all receivers have confirmed."""

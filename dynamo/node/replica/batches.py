@@ -1,6 +1,6 @@
 """Answers batches of reads and writes. What fails for one key does not affect the others."""
 
-from collections.abc import Sized
+from collections.abc import Callable, Sized
 from contextlib import suppress
 from functools import partial
 
@@ -11,18 +11,29 @@ from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
+from dynamo.rpc.messages.base import ANY_EPOCH
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, PutsFailed, ReplicaGets, ReplicaPuts
 from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
+
+_BACKLOG_KEYS_MIN = 16
+"""Only hints come in batches without an epoch. So many at once are probably followed by more."""
 
 
 class BatchAnswers(Part):
     """The replica's side of batches."""
 
     def __init__(
-        self, replica: Replica, objects: ObjectStore, counters: Counters, *, state_bytes_max: int
+        self,
+        replica: Replica,
+        objects: ObjectStore,
+        counters: Counters,
+        *,
+        state_bytes_max: int,
+        on_backlog: Callable[[], None] = lambda: None,
     ) -> None:
-        """`state_bytes_max` is what fits into a message."""
+        """`state_bytes_max` is what fits into a message. `on_backlog`: many hints are stored."""
+        self._on_backlog = on_backlog
         self._replica = replica
         self._outcome = replica.outcome
         self._objects = objects
@@ -69,6 +80,8 @@ class BatchAnswers(Part):
             with suppress(DynamoError):
                 states = zip(request.keys, request.states, strict=True)
                 self._objects.merge_page(states, lambda error: respond(self._outcome(error)))
+                if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
+                    self._on_backlog()
                 return
         self._put_each(request, respond)
 

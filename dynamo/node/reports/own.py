@@ -72,6 +72,8 @@ class OwnReports:
             stalled_s=recorder.stalled_s(),
             hints=self.hints().hints,
             refills=self._stores.refill.nodes_left > 0,
+            refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),
+            refill_left_s=int(recorder.read("refill_left_seconds")) or None,
             is_empty=not (trees.ns() or trees.unloaded()),
             keys_repaired=int(sum(map(recorder.read, repairs))),
             evicted_keys=int(recorder.read("evicted_keys")),

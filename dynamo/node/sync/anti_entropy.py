@@ -3,7 +3,8 @@
 At an interval, and immediately after a node returns or a move ends, this node compares its
 hash trees with those of the next peer that it shares partitions with (`comparison.py`). For each
 key that differs, both clocks are read, and each side is sent what it lacks. This finds everything
-that hints and read repair have missed, and restores keys whose records are damaged or lost.
+that hints and read repair have missed, and restores keys whose records are damaged or lost. A
+node that is getting its missing data in bulk is left alone meanwhile (`repair/inflow.py`).
 
 A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
 which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
@@ -29,6 +30,7 @@ from dynamo.node.calls import Send, call, checked, give, held_clock
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
+from dynamo.node.repair.inflow import QUIET_S
 from dynamo.node.stats import Counters
 from dynamo.node.sync.comparison import ANY_N, Ask, Comparison, Difference, TreeAnswers
 from dynamo.node.sync.pulling import Pulling
@@ -96,11 +98,15 @@ class AntiEntropy(Part):
 
     async def step(self) -> None:
         """Exchange with the next peer. If no other is due, wait for the interval or an event."""
+        if self._answers.inflow.is_active:
+            self._reachable.clear()  # all peers are due afterwards
+            await asyncio.sleep(QUIET_S)
+            return
         self._wake.clear()
         self._add_returned()
         if self._is_serving():
             peer = self._next_peer()
-            if peer is not None and await self.exchange(peer):
+            if peer is not None and (await self.exchange(peer) or self._answers.inflow.is_active):
                 self._due.append(peer)
         if not self._due or not self._is_serving():
             await woken(self._wake, self._interval_s)

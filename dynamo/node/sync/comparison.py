@@ -17,6 +17,7 @@ from dynamo.core.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.repair.inflow import Inflow
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.sync import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
@@ -41,9 +42,14 @@ ANY_N = 3
 
 
 class TreeAnswers(Part):
-    """Answers questions about this node's trees."""
+    """Answers questions about this node's trees.
 
-    def __init__(self, view: ClusterView, trees: Trees, counters: Counters) -> None:
+    Attributes:
+        inflow: while it is active, anti-entropy finds no partition to compare here.
+    """
+
+    def __init__(self, view: ClusterView, trees: Trees, counters: Counters, inflow: Inflow) -> None:
+        self.inflow = inflow
         self._view = view
         self._trees = trees
         self._counters = counters
@@ -69,6 +75,8 @@ class TreeAnswers(Part):
         """
         partitions = self._partitions(request)
         comparable = self._view.ring.served(self._view.me, request.n) - {*self._trees.unloaded()}
+        if self._is_deferred(request):
+            comparable = frozenset()
         absent = [] if comparable.issuperset(partitions) else sorted({*partitions} - comparable)
         digests = []
         if not absent:
@@ -83,11 +91,13 @@ class TreeAnswers(Part):
 
         Raises:
             BadRequest: the request is not valid.
-            NotReady: the index is damaged and will be repaired.
+            NotReady: the index is damaged and will be repaired, or the inflow is active.
             StorageError: the disk cannot be read.
         """
         if not 0 < request.limit <= KEYS_PAGE_MAX:
             raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
+        if self._is_deferred(request):
+            raise NotReady("missing data is arriving in bulk")
         partitions = self._partitions(request)
         tree = self._tree(partitions, request.n)
         _check_nodes(request.nodes, LISTED_NODES_MAX, tree)
@@ -98,6 +108,10 @@ class TreeAnswers(Part):
                     return page.reply(more=True)
                 page.add(partitions[span.tree], span.first, span.last)
         return page.reply(more=page.is_full)
+
+    def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
+        """Reports name no epoch, and are always answered (`divergence.py`)."""
+        return request.epoch != ANY_EPOCH and self.inflow.is_active
 
     def shared_with(self, peer: NodeId, n: int) -> list[int]:
         """The partitions of which this node and a peer are primaries, in order."""

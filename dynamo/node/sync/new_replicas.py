@@ -27,12 +27,9 @@ from dynamo.errors import DynamoError, NoRoom
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.sync.pace import Pace
-from dynamo.node.sync.partition_copier import Cursor, PartitionCopier
+from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, Cursor, PartitionCopier
 
 log = logging.getLogger(__name__)
-
-PARTITIONS_AT_ONCE: Final = 3
-"""Each has one page in memory."""
 
 RETRY_S: Final = 0.25
 
@@ -178,9 +175,13 @@ class Copying(Part):
         Raises:
             DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
-        while source in copy.sources and self._moving.get(partition) is copy:
-            cursor = copy.sources[source]
-            fetched = await self._copier.copy_page(partition, source, cursor)
-            self._keys_copied += fetched
-            if cursor.is_done:
-                copy.sources.pop(source, None)
+
+        def is_wanted() -> bool:
+            return source in copy.sources and self._moving.get(partition) is copy
+
+        cursor = copy.sources.get(source)
+        if cursor and await self._copier.copy(partition, source, cursor, is_wanted, self._count):
+            copy.sources.pop(source, None)
+
+    def _count(self, keys: int) -> None:
+        self._keys_copied += keys

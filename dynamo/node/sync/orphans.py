@@ -7,6 +7,10 @@ on, and be the only copy of a write.
 Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
 in the batch of its object, so a value is read only if it has to be sent.
 
+Usually a whole partition has moved. A primary with the same root of the hash trees then confirms
+all its keys at once, and it is dropped as a range of the disk (`storage/ranges.py`) for as long as
+nothing else changes its root. What is left is confirmed and dropped by key.
+
 Keys that have just moved are kept for a while, because the backups of their new replicas may have
 been made a moment before these had them (`core/backups.py`).
 """
@@ -15,19 +19,23 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import reduce
+from operator import xor
 
 from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError
+from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
 from dynamo.node.calls import call, committed, give
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
-from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.sync.partition_pages import held_digests
+from dynamo.node.part import Asked, Handlers, Job, Part, answered_by
+from dynamo.node.sync.partition_pages import held_digests, root_of
 from dynamo.node.sync.primaries import primaries_of
-from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests
+from dynamo.rpc.messages.sync import DigestsHeld, ReadDigests, ReadRoot
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.ranges import DROP_KEYS_MAX, Range, drop_page, range_of
+from dynamo.storage.records import partition_prefix
 from dynamo.storage.trees import Trees
 
 log = logging.getLogger(__name__)
@@ -35,8 +43,7 @@ log = logging.getLogger(__name__)
 CHECK_S = 2.0
 
 PAGE_KEYS_MAX = 1024
-COMMIT_KEYS_MAX = 256
-"""To read the digests of a page, or to drop the keys of a commit, takes the event loop 2 ms."""
+"""To read the digests of a page takes the event loop 2 ms."""
 
 UNIT_KEYS = 64
 """To drop so many is one unit of the pacer."""
@@ -80,7 +87,19 @@ class Orphans(Part):
         )
 
     def handlers(self) -> Handlers:
-        return {ReadDigests: answered_by(self._digests)}
+        return {ReadDigests: answered_by(self._digests), ReadRoot: self._on_root}
+
+    def _on_root(self, request: ReadRoot, asked: Asked) -> None:
+        """A root counts changes that are not durable yet. If one fails, the trees are unloaded."""
+        trees, partition = self._trees, request.partition
+        loaded = trees.trees_of(partition)
+        roots = [] if loaded is None else [root_of(trees, partition)]
+
+        def respond(error: StorageError | None) -> None:
+            is_durable = error is None and trees.trees_of(partition) is loaded
+            asked.respond(DigestsHeld(roots if is_durable else []))
+
+        trees.barrier(respond)
 
     def _digests(self, request: ReadDigests) -> DigestsHeld:
         return DigestsHeld(held_digests(self._trees, self._objects, request.keys[:PAGE_KEYS_MAX]))
@@ -105,7 +124,9 @@ class Orphans(Part):
         obstacle = self._refusal = ""
         for partition, n in self.found():
             try:
-                await self._drop_all(partition, n)
+                if self._ns_in(partition) == [n] and self._is_due(partition, n):
+                    await self._drop_range(partition, self._answering(partition, n))
+                await self._drop_by_key(partition, n)
             except DynamoError as error:
                 obstacle = f"cannot hand over partition {partition}: {error}"
                 log.debug("orphans are kept", extra={"reason": obstacle})
@@ -145,20 +166,61 @@ class Orphans(Part):
         primaries = view.ring.preference_list(partition, n).primaries
         return () if view.me in primaries else primaries
 
-    async def _drop_all(self, partition: int, n: int) -> None:
+    def _answering(self, partition: int, n: int) -> tuple[NodeId, ...]:
+        """`_others`. Raises `NotReady` unless all can be reached."""
+        primaries = self._others(partition, n)
+        if silent := [node for node in primaries if node not in self._view.reachable]:
+            raise NotReady(f"no answer from {', '.join(silent)}")
+        return primaries
+
+    async def _drop_range(self, partition: int, primaries: tuple[NodeId, ...]) -> None:
+        """Drop a whole partition if these nodes confirm it, until something else changes it."""
+        if not self._objects.has_room:  # small commits by key share their flushes
+            return
+        trees, stage = self._trees, self._view.ring.changed(partition)
+        root = root_of(trees, partition)
+        if not await self._is_confirmed(partition, root, primaries):
+            return
+        rest: Range | None = range_of(partition_prefix(partition))
+        while rest and root and self._view.ring.changed(partition) == stage:
+            if trees.trees_of(partition) is None or root_of(trees, partition) != root:
+                return
+            keys, kept, rest = drop_page(self._objects, trees, rest, lambda _error: None)
+            root = 0 if kept else root_of(trees, partition)
+            await self._dropped(partition, keys)
+            await self._pacer.admit(keys / UNIT_KEYS)
+
+    async def _is_confirmed(self, partition: int, root: int, primaries: tuple[NodeId, ...]) -> bool:
+        """Whether each primary has all the keys whose digests make up this root."""
+        differing = [node for node in primaries if not await self._has_root(node, partition, root)]
+        after, unconfirmed = b"", root
+        while differing:
+            confirmed, after = await self._page(partition, after, primaries)
+            for node in differing:
+                confirmed = await self._confirmed_by(node, confirmed)
+            unconfirmed = reduce(xor, confirmed.values(), unconfirmed)
+            if not after:
+                return not unconfirmed
+        return True
+
+    async def _has_root(self, node: NodeId, partition: int, root: int) -> bool:
+        if self._view.level < ReadRoot.level:
+            return False
+        held = await call(self._send, node, ReadRoot(partition), self._call_timeout_s)
+        return held.digests == [root]
+
+    async def _drop_by_key(self, partition: int, n: int) -> None:
         after, more = b"", True
         while more and self._is_due(partition, n):
-            primaries = self._others(partition, n)
-            if silent := [node for node in primaries if node not in self._view.reachable]:
-                raise NotReady(f"no answer from {', '.join(silent)}")
+            primaries = self._answering(partition, n)
             stage = self._view.ring.changed(partition)
             confirmed, after = await self._page(partition, after, primaries)
             more = bool(after)
             for node in primaries:
                 confirmed = await self._confirmed_by(node, confirmed)
             keys = [*confirmed]
-            for start in range(0, len(keys), COMMIT_KEYS_MAX):
-                some = keys[start : start + COMMIT_KEYS_MAX]
+            for start in range(0, len(keys), DROP_KEYS_MAX):
+                some = keys[start : start + DROP_KEYS_MAX]
                 await self._pacer.admit(len(some) / UNIT_KEYS)
                 if self._view.ring.changed(partition) != stage:
                     return
@@ -168,11 +230,16 @@ class Orphans(Part):
         """Drop those that are still as confirmed. If a commit fails, its keys are found again."""
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
+        # A removal needs free space too, and on a full disk only a small one may find it.
+        pages = [same] if self._objects.has_room else [{key: same[key]} for key in same]
+        dropped = sum(self._objects.drop(page, lambda _error: None) for page in pages)
+        await self._dropped(partition, dropped)
+
+    async def _dropped(self, partition: int, keys: int) -> None:
+        """Wait for the commit of a drop."""
+        self._counters.orphans_handed_over += keys
         self._dropping.add(partition)
         try:
-            # A removal needs free space too, and on a full disk only a small one may find it.
-            for page in [same] if self._objects.has_room else ({key: same[key]} for key in same):
-                self._counters.orphans_handed_over += self._objects.drop(page, lambda _error: None)
             await committed(self._trees.barrier)
         finally:
             self._dropping.clear()
@@ -188,7 +255,7 @@ class Orphans(Part):
         replicas = self._view.placement.replicas[partition]
         rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
         digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)
-        await self._pacer.admit(len(entries) / COMMIT_KEYS_MAX)
+        await self._pacer.admit(len(entries) / DROP_KEYS_MAX)
         return digests, entries[-1].place if more else b""
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:

@@ -1,5 +1,7 @@
-"""Measures how fast this node copies, for the time left of a move and for previews of the next."""
+"""Measures how fast this node copies, for the time left of a move or a refill, and for previews."""
 
+import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -10,6 +12,9 @@ from dynamo.storage.records import seal, unseal
 
 BYTES_MIN: Final = 16 * 2**20
 """The time of a smaller move goes to votes and round trips, and says nothing about a large one."""
+
+RATE_WINDOW_S: Final = 20
+"""The rate of a refill is that of so many seconds."""
 
 _META_KEY: Final = b"move_pace"
 
@@ -58,3 +63,38 @@ class Pace:
             record = seal(_META_KEY, _META_KEY, self.bytes_per_s.to_bytes(8))
             with suppress(Overloaded):  # the next partition stores it
                 self._engine.commit([Put(Table.META, _META_KEY, record)], lambda _error: None)
+
+
+class RefillMeter:
+    """The rate of a refill, and the time that it still needs."""
+
+    def __init__(self, clock_s: Callable[[], float], pulled_bytes: Callable[[], int]) -> None:
+        """`pulled_bytes` returns all that this node has fetched since its start."""
+        self._clock_s = clock_s
+        self._pulled_bytes = pulled_bytes
+        self.reset()
+
+    def reset(self) -> None:
+        """A refill begins, or is over."""
+        self._first_bytes = self._last_bytes = self._pulled_bytes()
+        self._samples = deque([(self._clock_s(), self._first_bytes)], maxlen=RATE_WINDOW_S + 1)
+
+    def note(self) -> None:
+        """A page has arrived."""
+        now_s, self._last_bytes = self._clock_s(), self._pulled_bytes()
+        if now_s >= self._samples[-1][0] + 1:
+            self._samples.append((now_s, self._last_bytes))
+
+    def bytes_per_s(self) -> int:
+        """Of keys and states; 0 if none has arrived lately."""
+        now_s = self._clock_s()
+        for at_s, size_bytes in self._samples:
+            if 0 < now_s - at_s <= RATE_WINDOW_S:
+                return int((self._last_bytes - size_bytes) / (now_s - at_s))
+        return 0
+
+    def left_s(self, filled: int, left: int) -> int:
+        """The time for the partitions that are left, if they are like those filled; 0: unknown."""
+        if not (filled and (rate := self.bytes_per_s())):
+            return 0
+        return math.ceil((self._last_bytes - self._first_bytes) / filled * left / rate)

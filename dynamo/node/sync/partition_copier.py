@@ -1,4 +1,4 @@
-"""Fetches what another node holds of a partition and this one lacks, for moves and refills.
+"""Fetches what another node holds of a partition and this one lacks, for all moves and refills.
 
 Equal roots of the hash trees settle that with one message. Otherwise the other node lists its keys
 with their digests (`partition_pages.py`), and those that differ are fetched. It lists the keys of
@@ -9,21 +9,28 @@ the sample's keys in some range of the disk, it streams that range (`streaming.p
 the list again. Level 1 has no streams.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import compress
+from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
 from dynamo.node.calls import Send, call, committed
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
 from dynamo.node.sync.pulling import Pulling
 from dynamo.node.sync.streaming import Streaming, range_to_stream
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.ranges import Range
+from dynamo.storage.ranges import Range, range_of
+from dynamo.storage.records import partition_prefix
 from dynamo.storage.trees import Trees
+
+PARTITIONS_AT_ONCE: Final = 3
+"""Each has one page in memory."""
 
 
 @dataclass(slots=True)
@@ -34,13 +41,13 @@ class Cursor:
         is_sampled: it has been decided what to stream.
         to_stream: what is left of that.
         after: the place in the list after which the comparison goes on; b"" before the first.
-        is_done: this node has all that the source held.
+        is_compared: the list has ended.
     """
 
     is_sampled: bool = False
     to_stream: Range | None = None
     after: bytes = b""
-    is_done: bool = False
+    is_compared: bool = False
 
 
 class PartitionCopier:
@@ -53,6 +60,7 @@ class PartitionCopier:
         objects: ObjectStore,
         pulling: Pulling,
         streaming: Streaming,
+        budget: CopyBudget,
         send: Send,
         *,
         call_timeout_s: float,
@@ -62,34 +70,57 @@ class PartitionCopier:
         self._objects = objects
         self._pulling = pulling
         self._streaming = streaming
+        self._budget = budget
         self._send = send
         self._call_timeout_s = call_timeout_s
 
-    async def copy_page(self, partition: int, source: NodeId, cursor: Cursor) -> int:
-        """Store what this node lacks of the next page, and advance the cursor.
+    async def copy(
+        self,
+        partition: int,
+        source: NodeId,
+        cursor: Cursor,
+        is_wanted: Callable[[], bool],
+        on_keys: Callable[[int], None],
+    ) -> bool:
+        """Copy a partition from one source. Returns whether this node has all that it held.
 
-        Returns:
-            The number of keys fetched.
+        Args:
+            partition: which.
+            source: from where.
+            cursor: how far earlier calls came.
+            is_wanted: asked before each page; the copy stops if it is not.
+            on_keys: told how many keys each page has fetched.
 
         Raises:
             DynamoError: the source or the disk failed; the next call goes on with the same page.
         """
+        while not cursor.is_compared:
+            if not is_wanted():
+                return False
+            on_keys(await self._copy_page(partition, source, cursor))
+        return True
+
+    async def _copy_page(self, partition: int, source: NodeId, cursor: Cursor) -> int:
         if not self._objects.has_room:  # each key of a page that fails has to be checked
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streaming.fetch_page(source, cursor.to_stream)
             return fetched
         page = await self._listed(partition, source, cursor.after)
-        are_lacking = self._are_lacking(page)
-        await self._pulling.pause(len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
-        if not cursor.is_sampled and self._view.level >= ReadRange.level:
-            cursor.to_stream = range_to_stream(partition, zip(page.keys, are_lacking, strict=True))
+        await self._budget.pause(partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
+        if page.keys and not cursor.is_sampled and self._view.level >= ReadRange.level:
+            cursor.to_stream = self._to_stream(partition, page)
         cursor.is_sampled = True
         if cursor.to_stream is not None:
             return 0
-        fetched = await self._pulling.pull(source, [*compress(page.keys, are_lacking)])
-        cursor.after, cursor.is_done = page.last, not page.last
+        fetched = await self._pulling.pull(source, [*compress(page.keys, self._are_lacking(page))])
+        cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
+
+    def _to_stream(self, partition: int, sample: PartitionPage) -> Range | None:
+        if not self._objects.places(partition, b"", 1):
+            return range_of(partition_prefix(partition))
+        return range_to_stream(partition, zip(sample.keys, self._are_lacking(sample), strict=True))
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
         trees = self._trees.trees_of(partition)

@@ -6,8 +6,8 @@ from operator import xor
 from typing import Final
 
 from dynamo.errors import BadRequest, DynamoError, NotReady, StorageError
-from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.rpc.messages.sync import ListPartition, PartitionPage
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import Trees
@@ -19,9 +19,11 @@ PAGE_KEYS_MAX: Final = 256
 class Inventory(Part):
     """Lists the keys of a partition with their digests."""
 
-    def __init__(self, trees: Trees, pacer: Pacer, *, partitions: int, page_bytes_max: int) -> None:
+    def __init__(
+        self, trees: Trees, budget: CopyBudget, *, partitions: int, page_bytes_max: int
+    ) -> None:
         self._trees = trees
-        self._pacer = pacer
+        self._budget = budget
         self._partitions = partitions
         self._page_bytes_max = page_bytes_max
 
@@ -62,7 +64,7 @@ class Inventory(Part):
                 raise NotReady(f"the index of partition {request.partition} is being repaired")
             keys.append(key)
             digests.append(digest)
-        pause_ms = self._pacer.charge_ms(len(keys) / PAGE_KEYS_MAX)
+        pause_ms = self._budget.charge_ms(request.partition, len(keys) / PAGE_KEYS_MAX)
         return PartitionPage(keys, digests, entries[-1].place if more else b"", pause_ms)
 
 

@@ -1,6 +1,6 @@
 """The primaries of a page of keys. Those of one partition and one bucket have the same."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.node.membership.cluster_view import ClusterView
@@ -22,6 +22,8 @@ def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[Nod
         yield known[bucket]
 
 
-def are_held_here(view: ClusterView, keys: Iterable[bytes]) -> list[bool]:
+def are_held_here(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
     """For each key, whether this node is a primary, or may be one because its type is unknown."""
+    if len(keys) > 1 and (first := min(keys)) and max(keys).startswith(prefixes_of(first)[0]):
+        return are_held_here(view, [first]) * len(keys)  # all are of one bucket
     return [view.me in primaries or not primaries for primaries in primaries_of(view, keys)]

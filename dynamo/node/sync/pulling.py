@@ -10,6 +10,7 @@ how long to wait before the next request.
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from dynamo.core.ids import NodeId
@@ -42,6 +43,7 @@ class Pulling(Part):
 
     Attributes:
         page_bytes_max: of the keys or states in one message.
+        pulled_bytes: of all keys and states that have arrived.
     """
 
     def __init__(
@@ -54,6 +56,7 @@ class Pulling(Part):
         message_bytes_max: int = PAGE_BYTES_MAX,
     ) -> None:
         self.page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max)
+        self.pulled_bytes = 0
         self._objects = objects
         self._send = send
         self._pacer = pacer
@@ -95,7 +98,7 @@ class Pulling(Part):
             states = held.states or [await self.pull_large(peer, page[0])]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
-            await self.pause(state_units(states), held.pause_ms)
+            await self._pause(state_units(states), held.pause_ms)
         return pulled
 
     async def pull_large(self, peer: NodeId, key: bytes) -> bytes:
@@ -109,7 +112,7 @@ class Pulling(Part):
         except Corrupted:
             return MISSING
 
-    async def pause(self, units: float, asked_ms: int) -> None:
+    async def _pause(self, units: float, asked_ms: int) -> None:
         """Wait after some work, for as long as this node's pacer or the peer's asks."""
         if pause_ms := max(self._pacer.charge_ms(units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
@@ -133,7 +136,9 @@ class Pulling(Part):
                 end(reply)
                 return
             try:
-                self._objects.merge_page(states_in(reply), lambda error: end(error or reply))
+                states = states_in(reply)
+                self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
+                self._objects.merge_page(states, lambda error: end(error or reply))
             except DynamoError as error:
                 end(error)
 

@@ -2,62 +2,131 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
+from dynamo.core.figures import Figure, Gauge
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Counters
-from dynamo.node.sync.partition_copier import Cursor, PartitionCopier
+from dynamo.node.stores import Stores
+from dynamo.node.sync.pace import RefillMeter
+from dynamo.node.sync.partition_copier import PARTITIONS_AT_ONCE, Cursor, PartitionCopier
 
 log = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.5
 
 
+@dataclass(slots=True)
+class _PartitionRefill:
+    """How far one partition is.
+
+    Attributes:
+        stage: its replicas. An epoch that leaves them alone does not begin it anew.
+        cursors: of the sources that are begun.
+        copied: the sources of which this node has all.
+        keys: how many were fetched.
+    """
+
+    stage: tuple[int, int]
+    cursors: dict[NodeId, Cursor] = field(default_factory=lambda: defaultdict(Cursor))
+    copied: set[NodeId] = field(default_factory=set)
+    keys: int = 0
+
+
 class Refilling(Part):
     """Copies from the nodes that a refill has left, and tells it which are done."""
 
     def __init__(
-        self, view: ClusterView, refill: Refill, copier: PartitionCopier, counters: Counters
+        self,
+        view: ClusterView,
+        stores: Stores,
+        copier: PartitionCopier,
+        meter: RefillMeter,
+        counters: Counters,
     ) -> None:
         self._view = view
-        self._refill = refill
+        self._refill = stores.refill
+        self._inflow = stores.inflow
         self._copier = copier
+        self._meter = meter
         self._counters = counters
-        # By source and partition. An epoch that leaves a partition alone does not begin it anew.
-        self._copied_at: dict[tuple[NodeId, int], tuple[int, int]] = {}
+        self._partitions: dict[int, _PartitionRefill] = {}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"refill": self.step}
 
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge(
+                "refill_bytes_per_second", "the rate of this node's refill", self._meter.bytes_per_s
+            ),
+            Gauge("refill_left_seconds", "until its refill ends; 0 if unknown", self._left_s),
+        ]
+
+    def _left_s(self) -> int:
+        left = sum(not one.copied for one in self._partitions.values())
+        filled = sum(bool(one.copied and one.keys) for one in self._partitions.values())
+        return self._meter.left_s(filled, left)
+
     async def step(self) -> None:
-        """Try each node that is left once."""
-        for source in await self._refill.sources():
-            ring = self._view.ring
-            copied = [await self._copy(p, source) for p in self._refill.partitions_of(source)]
-            if all(copied) and ring is self._view.ring:
+        """Try each partition once, with each of its sources that is left."""
+        left = await self._refill.sources()
+        ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
+        for source in left:
+            for partition in self._refill.partitions_of(source):
+                sources[partition].append(source)
+        if not self._partitions:
+            self._meter.reset()
+        self._partitions = {partition: self._progress_of(partition) for partition in sources}
+        queue = deque(sorted(sources))
+
+        async def work() -> None:
+            while queue and ring is self._view.ring:
+                nodes = sources[partition := queue.popleft()]
+                # Nearly all data comes from the first source, so they take turns.
+                first = partition % len(nodes)
+                for node in nodes[first:] + nodes[:first]:
+                    await self._copy(partition, node)
+
+        await asyncio.gather(*(work() for _ in range(PARTITIONS_AT_ONCE)))
+        unheard = {n for p, nodes in sources.items() for n in {*nodes} - self._partitions[p].copied}
+        for source in left:
+            if source not in unheard and ring is self._view.ring:
                 self._refill.compared(source)
         if self._refill.is_over:
-            self._copied_at.clear()
+            self._partitions.clear()
+            self._meter.reset()
         await asyncio.sleep(RETRY_S)
 
-    async def _copy(self, partition: int, source: NodeId) -> bool:
-        """Returns whether this node has all that the source held of the partition."""
+    def _progress_of(self, partition: int) -> _PartitionRefill:
         stage = self._view.placement.born_ms, self._view.ring.changed(partition)
-        cursor = Cursor()
-        while self._copied_at.get((source, partition)) != stage:
-            if source not in self._view.reachable:
-                return False
-            try:
-                pulled = await self._copier.copy_page(partition, source, cursor)
-            except DynamoError as error:
-                log.debug("a partition is not refilled yet", extra={"reason": str(error)})
-                return False
-            self._counters.exchange_keys_pulled += pulled
-            if cursor.is_done:
-                self._copied_at[source, partition] = stage
-        return True
+        known = self._partitions.get(partition)
+        return known if known and known.stage == stage else _PartitionRefill(stage)
+
+    async def _copy(self, partition: int, source: NodeId) -> None:
+        def is_wanted() -> bool:
+            return source in self._view.reachable
+
+        def count(keys: int) -> None:
+            if keys:
+                progress.keys += keys
+                self._counters.exchange_keys_pulled += keys
+                self._inflow.note()
+                self._meter.note()
+
+        progress = self._partitions[partition]
+        if source in progress.copied:
+            return
+        try:
+            if await self._copier.copy(
+                partition, source, progress.cursors[source], is_wanted, count
+            ):
+                progress.copied.add(source)
+        except DynamoError as error:
+            log.debug("a partition is not refilled yet", extra={"reason": str(error)})

@@ -3,8 +3,9 @@
 That takes a fraction of the work of listing keys and fetching them by name. A stream proves
 nothing: it may leave out any key, because a comparison follows (`partition_copier.py`).
 
-A thread reads each page from the disk first. The event loop then reads it from the system's cache
-and sends it in the same turn, as `pulling.py` requires.
+Unless the node is idle and its data in memory, a thread reads each page from the disk first. The
+event loop then reads it from the system's cache and sends it in the same turn, as `pulling.py`
+requires. A record that fails its checksum is left out.
 """
 
 from collections.abc import Iterable
@@ -13,10 +14,15 @@ from typing import Final
 from dynamo.core.ids import NodeId, prefixes_of
 from dynamo.errors import DynamoError, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
+from dynamo.node.sync.copy_budget import (
+    BUSY_PAGE_BYTES_MAX,
+    PAGE_BYTES_MAX,
+    PAGE_BYTES_MIN,
+    CopyBudget,
+)
 from dynamo.node.sync.primaries import are_held_here
-from dynamo.node.sync.pulling import UNIT_BYTES, Pulling, state_units
+from dynamo.node.sync.pulling import Pulling, state_units
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.rpc.messages.sync import RangePage, ReadRange
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -30,12 +36,8 @@ from dynamo.storage.records import (
     place_of,
 )
 
-PAGE_KEYS_MAX: Final = 256
-PAGE_BYTES_MAX: Final = 512 * 1024
-"""To merge a page takes the event loop about 3 ms."""
-
-PAGE_BYTES_MIN: Final = 64 * 1024
-"""Pages are smaller while clients need the node, and on a link that is too slow for large ones."""
+_KEY_BYTES: Final = 2048
+"""To merge a small key takes about as long as so many bytes do: a page has 128 to 512 keys."""
 
 _GAIN_MIN: Final = 1 / 16
 """Of a sample. A range that gains less on it is probably chance."""
@@ -72,41 +74,52 @@ class Streaming(Part):
         view: ClusterView,
         objects: ObjectStore,
         pulling: Pulling,
-        pacer: Pacer,
+        budget: CopyBudget,
         *,
         message_bytes_max: int,
     ) -> None:
         self._view = view
         self._objects = objects
         self._pulling = pulling
-        self._pacer = pacer
+        self._budget = budget
         self._page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
 
     def handlers(self) -> Handlers:
         return {ReadRange: self._on_read}
 
-    def _paced(self, size_bytes: int) -> int:
+    def _paced(self, partition: int, size_bytes: int) -> int:
         """The size of a page, or less if the pacer does not allow so much at once."""
-        return max(min(size_bytes, int(self._pacer.burst * UNIT_BYTES)), PAGE_BYTES_MIN)
+        return max(min(size_bytes, self._budget.page_bytes(partition)), PAGE_BYTES_MIN)
 
     # -- the source ------------------------------------------------------------------------------
 
     def _on_read(self, request: ReadRange, asked: Asked) -> None:
         start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
-        bytes_max = min(self._paced(request.bytes_max), self._page_bytes_max)
+        partition = int.from_bytes(start[:PARTITION_BYTES])
+        paced_bytes = self._paced(partition, request.bytes_max)
+        limits = (
+            max(paced_bytes, BUSY_PAGE_BYTES_MAX) // _KEY_BYTES,
+            min(paced_bytes, self._page_bytes_max),
+        )
 
         def respond() -> None:
             try:
-                asked.respond(self._page(start, stop, bytes_max))
+                asked.respond(
+                    self._page(partition, *self._objects.read_range(start, stop, *limits))
+                )
             except DynamoError as error:
                 asked.respond(error)
 
-        self._objects.prefetch_range(start, stop, PAGE_KEYS_MAX, bytes_max, respond)
+        if self._budget.has_clients or self._objects.fetcher.is_needed:
+            self._objects.prefetch_range(start, stop, *limits, respond)
+        else:
+            respond()
 
-    def _page(self, start: bytes, stop: bytes | None, bytes_max: int) -> RangePage:
-        keys, states, rest = self._objects.read_range(start, stop, PAGE_KEYS_MAX, bytes_max)
-        pause_ms = self._pacer.charge_ms(state_units(states))
+    def _page(
+        self, partition: int, keys: list[bytes], states: list[bytes], rest: bytes
+    ) -> RangePage:
+        pause_ms = self._budget.charge_ms(partition, state_units(states))
         if states and len(states[-1]) > self._page_bytes_max:
             states[-1] = MISSING  # it is fetched by itself
         return RangePage(keys, states, rest, pause_ms)
@@ -119,7 +132,10 @@ class Streaming(Part):
         Raises:
             DynamoError: the source or the disk failed.
         """
-        request = ReadRange(*wanted, self._paced(self._asked_bytes), self._view.ring.epoch)
+        partition = int.from_bytes(wanted.start[:PARTITION_BYTES])
+        request = ReadRange(
+            *wanted, self._paced(partition, self._asked_bytes), self._view.ring.epoch
+        )
         try:
             page = await self._pulling.merged(source, request, self._own_states)
         except DynamoError:
@@ -133,7 +149,7 @@ class Streaming(Part):
                 rest = rest and max(rest, after_prefix(bucket) or b"")
             elif page.states[-1] == MISSING:
                 states.append(await self._pulling.pull_large(source, last[0]))
-        await self._pulling.pause(state_units(states), page.pause_ms)
+        await self._budget.pause(partition, state_units(states), page.pause_ms)
         # A damaged place on the source's disk may lead backwards. The comparison does the rest.
         return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
 

@@ -186,3 +186,10 @@ class ReadRange(Request[RangePage]):
     stop: bytes
     bytes_max: int
     epoch: int
+
+
+@request(225, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class ReadRoot(Request[DigestsHeld]):
+    """Reads one digest of all that the peer durably holds of a partition; none if it is unknown."""
+
+    partition: int

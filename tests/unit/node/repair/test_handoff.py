@@ -12,7 +12,7 @@ from dynamo.core.codec import clock_of, decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, WAITERS_MAX, Handoff
+from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, UNIT_HINTS, WAITERS_MAX, Handoff
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
@@ -110,7 +110,7 @@ async def test_hints_are_sent_in_order_and_limited_in_number_and_rate() -> None:
         assert await holder.sent(BATCH) == [(N2, key(name)) for name in NAMES[:BATCH]]
         holder.answer_all(Done())
         assert await holder.sent(BATCH) == [(N2, key(name)) for name in NAMES[BATCH : 2 * BATCH]]
-        assert holder.pace.admitted == 2 * BATCH
+        assert holder.pace.admitted == 2 * BATCH / UNIT_HINTS
         assert await holder.held() == {N2: len(NAMES) - BATCH}
 
 

@@ -15,6 +15,7 @@ from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, DynamoError, ProtocolError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
+from dynamo.node.repair.inflow import Inflow
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.sync import anti_entropy, comparison
@@ -104,7 +105,7 @@ class Node:
         self.counters = Counters()
         self.trees = Trees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
-        self.answers = TreeAnswers(view, self.trees, self.counters)
+        self.answers = TreeAnswers(view, self.trees, self.counters, Inflow(lambda: 0.0))
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
         self.replica = Replica(self.objects, hints, self.counters, lambda: 0, partitions=PARTITIONS)
         self.peer: Node | InvalidPeer | None = None

@@ -1,0 +1,57 @@
+"""Says how fast, and in how large pages, a partition is copied. Source and receiver both ask it.
+
+A copy that restores a lost replica has a least rate, because a further failure would cost more than
+slow requests do. Both sides can tell such a copy by the placement: its partition does not move, so
+a node is being refilled, or it moves away from a dead node.
+"""
+
+import asyncio
+from typing import Final
+
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.pacing import Pacer
+from dynamo.node.sync.pulling import PAUSE_S_MAX, UNIT_BYTES
+
+PAGE_BYTES_MAX: Final = 2**20
+"""Without clients. To merge such a page takes the event loop up to 5 ms."""
+
+BUSY_PAGE_BYTES_MAX: Final = 256 * 1024
+"""Beside clients: about 1 ms."""
+
+PAGE_BYTES_MIN: Final = 64 * 1024
+"""At the pacer's lowest rates, and on a link that is too slow for large pages."""
+
+
+class CopyBudget:
+    """The pacer, as copies of partitions use it."""
+
+    def __init__(self, view: ClusterView, pacer: Pacer, *, refill_bytes_per_s_min: int) -> None:
+        self._view = view
+        self._pacer = pacer
+        self._refill_rate_min = refill_bytes_per_s_min / UNIT_BYTES
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether requests would notice a wait of the event loop."""
+        return not self._pacer.is_light
+
+    def page_bytes(self, partition: int) -> int:
+        """How large the next page may be."""
+        burst_bytes = int(self._pacer.burst(self._rate_min(partition)) * UNIT_BYTES)
+        return min(burst_bytes, BUSY_PAGE_BYTES_MAX if self.has_clients else PAGE_BYTES_MAX)
+
+    def charge_ms(self, partition: int, units: float) -> int:
+        """Count a page. Returns how long to wait before the next."""
+        return self._pacer.charge_copy_ms(units, self._rate_min(partition))
+
+    async def pause(self, partition: int, units: float, asked_ms: int) -> None:
+        """Count a page that has arrived, and wait for as long as this node or its source asks."""
+        if pause_ms := max(self.charge_ms(partition, units), asked_ms):
+            await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
+
+    def _rate_min(self, partition: int) -> float:
+        view = self._view
+        is_rebalancing = view.ring.is_moving(partition) and view.placement.gone.isdisjoint(
+            view.placement.replicas[partition]
+        )
+        return 0.0 if is_rebalancing else self._refill_rate_min
