@@ -11,14 +11,14 @@ from dynamo.api.keys import Job, Keys, Work
 from dynamo.api.objects import Objects
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Content, Kind
-from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Seen, Take, Update, announces
+from dynamo.core.datatypes.operations import Look, Operation, Outcome, Seen, Take, Update, announces
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 
 _MEMBER_BYTES: Final = 256  # of a decoded member or field, besides its name and text
 
 Step: TypeAlias = tuple[Key, Sequence[Operation]]
-"""One update of a key, or one read if all its operations are `LOOK`."""
+"""One update of a key, or one read if all its operations are a `Look`."""
 
 
 Done: TypeAlias = Sequence[Outcome] | DynamoError
@@ -131,7 +131,9 @@ class Operations:
         self, operations: Sequence[Operation], memory: AnswerMemory | None, job: Job[Any]
     ) -> Sequence[Outcome]:
         for operation, result in zip(operations, job.results, strict=False):
-            if operation is LOOK or getattr(operation, "returns_old", type(operation) is Take):
+            if type(operation) is Look or getattr(
+                operation, "returns_old", type(operation) is Take
+            ):
                 is_hit = bool(result.packed or result.refusal)
                 self.hits += is_hit
                 self.misses += not is_hit
@@ -145,7 +147,9 @@ class Operations:
 
 def is_read(operations: Sequence[Operation]) -> bool:
     """Whether a step with these operations is a read."""
-    return operations.count(LOOK) == len(operations)
+    if len(operations) == 1:
+        return type(operations[0]) is Look
+    return all(type(operation) is Look for operation in operations)
 
 
 def _announcing(steps: Sequence[Step], reads: Sequence[bool]) -> set[int]:

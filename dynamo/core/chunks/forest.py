@@ -6,8 +6,9 @@ repeats the request with the same forest, which remembers the result.
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator
-from typing import Any, Final, Protocol
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
 
 from dynamo.core.chunks.chunk import (
     ChunkId,
@@ -18,7 +19,8 @@ from dynamo.core.chunks.chunk import (
     encode_chunk,
     id_of,
 )
-from dynamo.errors import ChunksMissing
+from dynamo.core.chunks.heads import Tries
+from dynamo.errors import ChunksMissing, NotReady
 
 LEAF_BYTES: Final = 2048
 """Items that are no larger together are one leaf. A key of twice that size is chunked."""
@@ -26,7 +28,7 @@ LEAF_BYTES: Final = 2048
 SLICE_STEPS: Final = 4000
 """The work between two pauses (`core/steps.py`)."""
 
-_LOAD_STEPS: Final = 5
+_LOAD_STEPS: Final = 10
 _MAKE_STEPS: Final = 30
 _BYTES_PER_STEP: Final = 256
 
@@ -48,7 +50,7 @@ class ChunksInMemory(dict[ChunkId, bytes]):
         return decode_chunk(self[chunk_id])
 
 
-class Unfinished(Exception):
+class Unfinished(NotReady):
     """A request needs more than one slice of work, and has had no effect.
 
     Attributes:
@@ -56,8 +58,26 @@ class Unfinished(Exception):
     """
 
     def __init__(self, slices: Iterator[None]) -> None:
-        super().__init__("the work on a large collection goes on in slices")
+        super().__init__("this large collection is being merged or trimmed; try again")
         self.slices = slices
+
+
+@dataclass(slots=True)
+class Progress:
+    """How far a collection has been made from others.
+
+    Attributes:
+        inputs: those others.
+        result: so far.
+        earlier: the inputs of the attempt before, if it goes on from that one's result.
+        pauses: attempts in which it was unfinished.
+    """
+
+    inputs: Sequence[Tries]
+    result: Tries
+    earlier: Sequence[Tries] = ()
+    pauses: int = 0
+    is_done: bool = False
 
 
 class Forest:
@@ -70,18 +90,20 @@ class Forest:
         made: the new chunks, also those that a later change has replaced. A caller may remove
             those that `source` finds.
         steps: the work since the last pause.
-        results: of long work, for the next attempt of a request.
+        progress: of long work, for the next attempt of a request.
+        has_paused: whether it has raised `Unfinished`.
     """
 
     def __init__(
-        self, source: ChunkSource, leaf_bytes: int = LEAF_BYTES, refusal: str = ""
+        self, source: ChunkSource, leaf_bytes: int | None = None, refusal: str = ""
     ) -> None:
         self.source = source
-        self.leaf_bytes = leaf_bytes
+        self.leaf_bytes = leaf_bytes or LEAF_BYTES
         self.refusal = refusal
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
         self.steps = 0
-        self.results: dict[Hashable, Any] = {}
+        self.progress: dict[Hashable, Progress] = {}
+        self.has_paused = False
         self._calls: Counter[Hashable] | None = None
 
     def load(self, chunk_id: ChunkId) -> TrieChunk:
@@ -112,20 +134,34 @@ class Forest:
         """Start the first slice of a request, or of its repetition."""
         self.steps, self._calls = 0, None
 
-    def result_key(self, work: Hashable) -> Hashable:
-        """A key of `results` that each attempt gets again for its nth call with this argument."""
+    def progress_key(self, work: Hashable) -> Hashable:
+        """A key of `progress` that each attempt gets again for its nth call with this argument."""
         self._calls = self._calls or Counter()
         self._calls[work] += 1
         return work, self._calls[work]
 
-    def run(self, work: Iterator[None]) -> None:
+    def roots_in_progress(self) -> list[ChunkId]:
+        """The roots that long work still needs."""
+        used = [(*one.inputs, *one.earlier, one.result) for one in self.progress.values()]
+        return sorted({ref.id for some in used for tries in some for ref in tries.refs})
+
+    @property
+    def is_slice_over(self) -> bool:
+        """Whether it is time for a pause."""
+        return self.steps > SLICE_STEPS
+
+    def run(self, work: Iterator[None], progress: Progress) -> None:
         """Exhaust `work`, which yields wherever it can pause, or else raise `Unfinished`."""
+        # Inputs that change by more than a slice in every attempt must not keep it from ending.
+        steps_max = self.steps + (SLICE_STEPS << progress.pauses // 2)
         for _ in work:
-            if self.steps > SLICE_STEPS:
+            if self.steps > steps_max:
+                progress.pauses += 1
+                self.has_paused = True
                 raise Unfinished(self._slices(work))
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:
-            if self.steps > SLICE_STEPS:
+            if self.is_slice_over:
                 yield
                 self.steps = 0

@@ -12,6 +12,7 @@ import msgspec
 
 from dynamo.core.chunks.chunk import ChunkId, Ref
 from dynamo.core.codec import decode_siblings, decode_value
+from dynamo.core.ids import Actor
 from dynamo.core.siblings import Encoded, Siblings
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
@@ -24,10 +25,19 @@ _length_at = struct.Struct(">I").unpack_from
 
 
 class Tries(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The roots of one collection: its members, and an index that follows from them."""
+    """The roots of one collection: its members, and an index that follows from them.
+
+    `origin` is the dot of its first entry when it was chunked (`datatypes/merging/deletes.py`).
+    """
 
     members: Ref | None = None
     index: Ref | None = None
+    origin: tuple[Actor, int] | None = None
+
+    @property
+    def refs(self) -> list[Ref]:
+        """The roots of those tries that are not empty."""
+        return [ref for ref in (self.members, self.index) if ref]
 
 
 _decode_body = msgspec.msgpack.Decoder(tuple[list[Tries | None], msgspec.Raw]).decode
@@ -87,4 +97,4 @@ def _refs_of(encoded: Encoded) -> list[Ref]:
         tries = split_head(value.body)[0] if is_head(value := decode_value(encoded)) else []
     except CodecError:
         return []
-    return [ref for one in tries if one for ref in (one.members, one.index) if ref]
+    return [ref for one in tries if one for ref in one.refs]

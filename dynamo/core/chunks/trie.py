@@ -23,12 +23,22 @@ def count_of(trie: Trie) -> int:
 
 def value_at(forest: Forest, trie: Trie, key: bytes) -> bytes | None:
     """The value of a key; None if it is missing."""
-    path = path_of(key)
-    while trie is not None:
-        if isinstance(chunk := forest.load(trie.id), LeafChunk):
-            return chunk.items.get(key)
-        trie = chunk.towards(path)
-    return None
+    return _leaf_for(forest, trie, key).get(key)
+
+
+class TrieCursor:
+    """Looks up many keys. It keeps the last leaf, which is quick if they come in order."""
+
+    def __init__(self, forest: Forest, trie: Trie) -> None:
+        self._forest = forest
+        self._trie = trie
+        self._items: dict[bytes, bytes] = {}
+
+    def value_at(self, key: bytes) -> bytes | None:
+        """The value of a key; None if it is missing."""
+        if key not in self._items:
+            self._items = _leaf_for(self._forest, self._trie, key)
+        return self._items.get(key)
 
 
 def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
@@ -87,6 +97,15 @@ def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) ->
             return False
         root = child.id
     return True
+
+
+def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
+    path = path_of(key)
+    while trie is not None:
+        if isinstance(chunk := forest.load(trie.id), LeafChunk):
+            return chunk.items
+        trie = chunk.towards(path)
+    return {}
 
 
 def _parts(forest: Forest, ref: Ref) -> Iterator[Ref | _Pair]:

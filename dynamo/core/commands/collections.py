@@ -1,8 +1,11 @@
 """Commands for hashes and sets. Fields and members are shown in the order of their bytes."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import reduce
+from operator import itemgetter
 
 from dynamo.core.commands.command import (
+    SYNTAX,
     Caller,
     Plan,
     Planner,
@@ -14,34 +17,68 @@ from dynamo.core.commands.command import (
     on_key,
     pairs,
     reading,
+    selected_in,
+    selecting,
 )
 from dynamo.core.commands.keys import cursor_of, scan_options
-from dynamo.core.commands.replies import OK, Failure, Members, Reply, float_text
+from dynamo.core.commands.replies import OK, Failure, Members, Reply, Scored, float_text
 from dynamo.core.datatypes.content import Kind, Node
-from dynamo.core.datatypes.operations import Add, Assign, Increment, Outcome, Pop, Refusal, Remove
+from dynamo.core.datatypes.members.queries import AtRandom, ByName, FromCursor, InRange, Selected
+from dynamo.core.datatypes.operations import (
+    Add,
+    Assign,
+    Increment,
+    Look,
+    Outcome,
+    Pop,
+    Refusal,
+    Remove,
+)
 
 
-def _field(node: Node, name: bytes) -> bytes | None:
-    return node.children[name].text if name in node.children else None
+def of_named(kind: Kind, show: Callable[[Node | None], Reply], *, many: bool = False) -> Planner:
+    """A command that shows something of the member after its key, or of each of `many`."""
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        def render(selected: Selected) -> Reply:
+            found = dict(selected.members)
+            return [show(found.get(name)) for name in names] if many else show(found.get(names[0]))
+
+        names = tuple(words[2:])
+        return selecting(caller, words[1], ByName(kind, names), render)
+
+    return plan
 
 
-def _fields(node: Node) -> dict[bytes, bytes]:
-    return {name: node.children[name].text for name in sorted(node.children)}
+def _of_all(kind: Kind, show: Callable[[list[tuple[bytes, Node]]], Reply]) -> Planner:
+    def render(selected: Selected) -> Reply:
+        return show(sorted(selected.members, key=itemgetter(0)))
+
+    return lambda caller, words: selecting(caller, words[1], InRange(kind), render)
 
 
-hget = reading(Kind.HASH, lambda node, words: _field(node, words[2]))
-hmget = reading(Kind.HASH, lambda node, words: [_field(node, name) for name in words[2:]])
-hgetall = reading(Kind.HASH, lambda node, _: _fields(node))
-hkeys = reading(Kind.HASH, lambda node, _: sorted(node.children))
-hvals = reading(Kind.HASH, lambda node, _: list(_fields(node).values()))
-hlen = reading(Kind.HASH, lambda node, _: len(node.children))
-hexists = reading(Kind.HASH, lambda node, words: words[2] in node.children)
-hstrlen = reading(Kind.HASH, lambda node, words: len(_field(node, words[2]) or b""))
+def size(kind: Kind) -> Planner:
+    """HLEN key, SCARD and ZCARD."""
+    return reading(kind, lambda root, _: len(root.children))
 
-smembers = reading(Kind.SET, lambda node, _: Members(sorted(node.children)))
-scard = reading(Kind.SET, lambda node, _: len(node.children))
-sismember = reading(Kind.SET, lambda node, words: words[2] in node.children)
-smismember = reading(Kind.SET, lambda node, words: [name in node.children for name in words[2:]])
+
+def _text(field: Node | None) -> bytes | None:
+    return None if field is None else field.text
+
+
+hget = of_named(Kind.HASH, _text)
+hmget = of_named(Kind.HASH, _text, many=True)
+hexists = of_named(Kind.HASH, bool)
+hstrlen = of_named(Kind.HASH, lambda field: len(_text(field) or b""))
+hgetall = _of_all(Kind.HASH, lambda fields: {name: field.text for name, field in fields})
+hkeys = _of_all(Kind.HASH, lambda fields: [name for name, _ in fields])
+hvals = _of_all(Kind.HASH, lambda fields: [field.text for _, field in fields])
+hlen = size(Kind.HASH)
+
+sismember = of_named(Kind.SET, bool)
+smismember = of_named(Kind.SET, bool, many=True)
+smembers = _of_all(Kind.SET, lambda members: Members([name for name, _ in members]))
+scard = size(Kind.SET)
 
 
 def hset(caller: Caller, words: Words) -> Plan:
@@ -93,27 +130,68 @@ def remove(kind: Kind) -> Planner:
 
 
 def scan(kind: Kind) -> Planner:
-    """HSCAN key cursor [MATCH pattern] [COUNT n], SSCAN and ZSCAN. One page has everything."""
+    """HSCAN key cursor [MATCH pattern] [COUNT n], SSCAN and ZSCAN."""
 
     def plan(caller: Caller, words: Words) -> Plan:
-        cursor_of(words[2])
+        cursor = cursor_of(words[2])
         try:
             options = scan_options(caller, words[3:], takes_type=False)
         except Failure as failure:
             return if_present(kind, failure, [b"0", []])(caller, words)
 
-        def render(node: Node, _: Words) -> Reply:
+        def render(selected: Selected) -> Reply:
+            found = dict(selected.members)
             try:
-                names = sorted(options.pattern.select(node.children))
+                page = list(options.pattern.select(found))
             except Failure as failure:
                 return failure.with_traceback(None)
-            if kind is Kind.SET:
-                return [b"0", names]
             if kind is Kind.ZSET:
-                ranking = Node((), {name: node.children[name] for name in names}).ranking
-                return [b"0", [word for at, name in ranking for word in (name, float_text(at))]]
-            return [b"0", [word for name in names for word in (name, node.children[name].text)]]
+                page = [word for name in page for word in (name, float_text(found[name].score))]
+            elif kind is Kind.HASH:
+                page = [word for name in page for word in (name, found[name].text)]
+            return [b"%d" % selected.number, page]
 
-        return reading(kind, render)(caller, words)
+        return selecting(caller, words[1], FromCursor(kind, cursor, options.count_min), render)
+
+    return plan
+
+
+def at_random(kind: Kind, option: bytes | None = None) -> Planner:
+    """SRANDMEMBER key [count]; HRANDFIELD and ZRANDMEMBER, whose `option` adds the values."""
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        if option is None and len(words) > 3:
+            raise Failure(SYNTAX)
+        count = integer(words[2]) if len(words) > 2 else 1
+        if [word.upper() for word in words[3:]] not in ([], [option]):
+            raise Failure(SYNTAX)
+
+        def render(selected: Selected) -> Reply:
+            if len(words) < 4:
+                return selected.names if len(words) == 3 else next(iter(selected.names), None)
+            is_scored, members = kind is Kind.ZSET, selected.members
+            return Scored([(name, one.score if is_scored else one.text) for name, one in members])
+
+        query = AtRandom(kind, abs(count), count < 0, caller.seed())
+        return selecting(caller, words[1], query, render)
+
+    return plan
+
+
+def combined(combine: Callable[[set[bytes], set[bytes]], set[bytes]]) -> Planner:
+    """SUNION key [key ...], SINTER and SDIFF. Each key is read by itself."""
+    query = InRange(Kind.SET)
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        def render(outcomes: Sequence[Outcome]) -> Reply:
+            sets = []
+            for outcome in outcomes:
+                if isinstance(selected := selected_in(caller, outcome, query), Failure):
+                    return selected
+                sets.append(set(selected.names))
+            return Members(sorted(reduce(combine, sets)))
+
+        names = words[1], *dict.fromkeys(words[2:])
+        return Plan([(caller.key(name), Look(query)) for name in names], render)
 
     return plan

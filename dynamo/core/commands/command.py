@@ -5,9 +5,11 @@ from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from dynamo.core.commands.replies import Failure, Reply
+from dynamo.core.commands.replies import Failure, Reply, unsupported
 from dynamo.core.datatypes.content import Kind, Node, parse_number
-from dynamo.core.datatypes.operations import LOOK, Operation, Outcome, Refusal, Result
+from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, Selected
+from dynamo.core.datatypes.members.selecting import select
+from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
 from dynamo.core.ids import Key
 from dynamo.core.steps import DECODED_BYTES_PER_STEP, Steps
 from dynamo.core.users.permissions import Permission
@@ -15,6 +17,7 @@ from dynamo.core.users.permissions import Permission
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
+_MEMBER_STEPS: Final = 2  # to rank or render it
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
     Refusal.WRONG_KIND: _WRONG_TYPE,
@@ -36,6 +39,9 @@ class Caller(Protocol):
 
     def now_ms(self) -> int:
         """The cluster's time."""
+
+    def seed(self) -> int:
+        """A new number of at most 63 bits, from which a command draws members."""
 
 
 class Plan(Struct, frozen=True):
@@ -125,7 +131,7 @@ def number_of(outcome: Outcome) -> Reply:
 
 
 def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
-    """A command that shows something of a key of this kind. A missing key is an empty one."""
+    """A command that shows the root of a key of this kind. A missing key is an empty one."""
 
     def plan(caller: Caller, words: Words) -> Plan:
         def rendered(outcomes: Sequence[Outcome]) -> Reply:
@@ -138,6 +144,35 @@ def reading(kind: Kind, render: Callable[[Node, Words], Reply]) -> Planner:
         return Plan([(caller.key(words[1]), LOOK)], rendered)
 
     return plan
+
+
+def selecting(
+    caller: Caller, name: bytes, query: MemberQuery, render: Callable[[Selected], Reply]
+) -> Plan:
+    """The plan of a command that shows members. A missing key is an empty one."""
+
+    def rendered(outcomes: Sequence[Outcome]) -> Reply:
+        selected = selected_in(caller, outcomes[0], query)
+        return selected if isinstance(selected, Failure) else render(selected)
+
+    return Plan([(caller.key(name), Look(query))], rendered)
+
+
+def selected_in(caller: Caller, outcome: Outcome, query: MemberQuery) -> Selected | Failure:
+    """The answer to the query of a `Look`."""
+    _count_decoding(caller, outcome)
+    if (selected := outcome.answer_to(query)) is None:
+        if (found := outcome.found) is None:
+            return select(Node(), Kind.SET, query)
+        if found.kind is not query.kind:
+            return Failure(_WRONG_TYPE)
+        selected = select(found.root, found.kind, query)
+        caller.pace.steps += _MEMBER_STEPS * selected.size
+    else:
+        caller.pace.steps += _MEMBER_STEPS * len(selected.members)
+    if selected.is_too_large:
+        return unsupported(f"{TOO_MANY}; ask for fewer, or use HSCAN, SSCAN or ZSCAN")
+    return selected
 
 
 def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:

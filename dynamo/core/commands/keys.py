@@ -7,8 +7,9 @@ from dynamo.core.commands.command import SYNTAX, Caller, Plan, Words, integer, o
 from dynamo.core.commands.patterns import Pattern
 from dynamo.core.commands.replies import Failure, Reply, Status, quoted, unsupported
 from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
-from dynamo.core.datatypes.versions import pack
+from dynamo.core.datatypes.versions import pack_content
 
 
 class ScanOptions(NamedTuple):
@@ -52,7 +53,9 @@ def memory_usage(caller: Caller, words: Words) -> Plan:
             return None
         if found.kind is Kind.OBJECT:
             return unsupported("the key holds a plain object, whose size HTTP shows")
-        return len(words[2]) + len(pack(found))
+        children = found.root.children
+        refs = children.tries.refs if type(children) is ChunkedMembers else []
+        return len(words[2]) + len(pack_content(found)) + sum(ref.size_bytes for ref in refs)
 
     return on_key(caller, words[2], LOOK, render)
 

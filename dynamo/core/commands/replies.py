@@ -40,9 +40,9 @@ class Members:
 
 @dataclass(frozen=True, slots=True)
 class Scored:
-    """Members with their scores: an array of pairs in RESP3, and a flat one in RESP2."""
+    """Members with scores or values: an array of pairs in RESP3, and a flat one in RESP2."""
 
-    pairs: Sequence[tuple[bytes, float]]
+    pairs: Sequence[tuple[bytes, float | bytes]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from dynamo.core.commands.command import Caller, Row, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
+from dynamo.core.datatypes.members.chunked import maybe_claimed
 from dynamo.core.datatypes.operations import (
     AddScores,
     Increment,
@@ -90,8 +91,8 @@ def require_few_scripts(operations: Iterable[Operation]) -> None:
 
 def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Steps) -> Result:
     """Apply a script. One that ends with an error has changed nothing."""
-    caller = _Caller(script, draft)
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
+    caller = _Caller(script, draft, seed)
     ranked = draft.ranked  # the script's clock covers what it adds
     try:
         reply = interpreter.run(script, caller.call, seed, work)
@@ -107,12 +108,13 @@ def run_script(interpreter: Interpreter, script: Script, draft: Draft, work: Ste
 class _Caller:
     """A script as the sender of commands."""
 
-    def __init__(self, script: Script, draft: Draft) -> None:
+    def __init__(self, script: Script, draft: Draft, seed: int) -> None:
         self.pace = Steps()  # not read, since a script is timed
         self.has_decided = False
         self.undo: Callable[[], None] | None = None
         self._script = script
         self._draft = draft
+        self._seed = seed
         self._only_counts = True
         self._may_read = False
 
@@ -126,6 +128,10 @@ class _Caller:
 
     def now_ms(self) -> int:
         return self._draft.moment.now_ms
+
+    def seed(self) -> int:
+        self._seed += 1
+        return self._seed
 
     def call(self, words: Words) -> Reply:
         if (row := _ROWS.get(words[0].lower())) is None:
@@ -179,7 +185,7 @@ class _Caller:
         draft = self._draft
         lost_ms = draft.moment.read_at_ms - CLAIMED_MS - SETTLED_MS
         for life in filter(None, (draft.content, *draft.expired)):
-            for node in (life.root, *life.root.children.values()):
+            for node in (life.root, *maybe_claimed(life.root).values()):
                 if len(node.entries) > 1:
                     own = [one for one in node.entries if draft.is_own_claim(one)]
                     is_open = len(own) > 1 and not any(one.is_confirmed for one in own)

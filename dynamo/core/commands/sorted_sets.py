@@ -1,9 +1,9 @@
 """Commands for sorted sets. Members are in the order of their scores, and then of their bytes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final, Literal, TypeAlias
 
-from dynamo.core.commands import floats
+from dynamo.core.commands import collections, floats
 from dynamo.core.commands.command import (
     SYNTAX,
     Caller,
@@ -14,27 +14,26 @@ from dynamo.core.commands.command import (
     integer,
     number_of,
     on_key,
-    reading,
+    selecting,
 )
 from dynamo.core.commands.replies import Failure, Reply, Scored
 from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.members.queries import InRange, MemberSpan, NameSpan, RankOf, Selected
 from dynamo.core.datatypes.operations import AddScores, Outcome, Pop, Ranks, Trim
 
 _By: TypeAlias = Literal["rank", "score", "name"]
-_Ranking: TypeAlias = list[tuple[float, bytes]]
 
 _OF_ZADD: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _BY: Final[dict[bytes, _By]] = {b"BYSCORE": "score", b"BYLEX": "name"}
-_MEMBER_STEPS: Final = 2  # to rank it
 
 
-def _score(root: Node, name: bytes) -> float | None:
-    return root.children[name].score if name in root.children else None
+def _score(member: Node | None) -> float | None:
+    return None if member is None else member.score
 
 
-zcard = reading(Kind.ZSET, lambda root, _: len(root.children))
-zscore = reading(Kind.ZSET, lambda root, words: _score(root, words[2]))
-zmscore = reading(Kind.ZSET, lambda root, words: [_score(root, name) for name in words[2:]])
+zcard = collections.size(Kind.ZSET)
+zscore = collections.of_named(Kind.ZSET, _score)
+zmscore = collections.of_named(Kind.ZSET, _score, many=True)
 
 
 def zadd(caller: Caller, words: Words) -> Plan:
@@ -59,7 +58,7 @@ def zadd(caller: Caller, words: Words) -> Plan:
     )
 
     def new_score(outcome: Outcome) -> Reply:
-        return None if (found := outcome.found) is None else _score(found.root, words[-1])
+        return None if (found := outcome.found) is None else found.root.children[words[-1]].score
 
     return on_key(caller, words[1], adding, new_score if increments else number_of)
 
@@ -92,22 +91,20 @@ def zpop(*, takes_highest: bool) -> Planner:
 def zrank(*, is_reversed: bool) -> Planner:
     """ZRANK key member, and ZREVRANK."""
 
-    def plan(caller: Caller, words: Words) -> Plan:
-        def render(ranking: _Ranking) -> Reply:
-            names = [name for _, name in (ranking[::-1] if is_reversed else ranking)]
-            return names.index(words[2]) if words[2] in names else None
+    def render(selected: Selected) -> Reply:
+        if (rank := selected.number) < 0:
+            return None
+        return selected.size - 1 - rank if is_reversed else rank
 
-        return _ranked(caller, words, render)
-
-    return plan
+    return lambda caller, words: selecting(caller, words[1], RankOf(Kind.ZSET, words[2]), render)
 
 
 def zcount(by: _By) -> Planner:
     """ZCOUNT key min max, and ZLEXCOUNT."""
 
     def plan(caller: Caller, words: Words) -> Plan:
-        select = _selection(by, words[2], words[3])
-        return _ranked(caller, words, lambda ranking: len(select(ranking)))
+        query = InRange(Kind.ZSET, _span(by, words[2], words[3]), count=0)
+        return selecting(caller, words[1], query, lambda selected: selected.number)
 
     return plan
 
@@ -141,44 +138,35 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
         if its_by == "name" and shows_scores:
             raise Failure(f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX")
         low, high = words[3:1:-1] if reverses and its_by != "rank" else words[2:4]
-        select = _selection(its_by, low, high)
+        offset, count = (0, -1) if its_by == "rank" else (0, 0) if offset < 0 else (offset, count)
+        span, count_max = _span(its_by, low, high), None if count < 0 else count
+        query = InRange(Kind.ZSET, span, bool(reverses), offset, count_max)
 
-        def render(ranking: _Ranking) -> Reply:
-            found = select(ranking[::-1] if reverses else ranking)
-            if its_by != "rank":
-                found = [] if offset < 0 else found[offset : None if count < 0 else offset + count]
-            return _scored(found) if shows_scores else [name for _, name in found]
+        def render(selected: Selected) -> Reply:
+            if not shows_scores:
+                return selected.names
+            return Scored([(name, member.score) for name, member in selected.members])
 
-        return _ranked(caller, words, render)
+        return selecting(caller, words[1], query, render)
 
     return plan
 
 
-def _ranked(caller: Caller, words: Words, render: Callable[[_Ranking], Reply]) -> Plan:
-    def rendered(root: Node, _: Words) -> Reply:
-        caller.pace.steps += _MEMBER_STEPS * len(root.children)
-        return render(root.ranking)
-
-    return reading(Kind.ZSET, rendered)(caller, words)
-
-
-def _selection(by: _By, low: bytes, high: bytes) -> Callable[[_Ranking], _Ranking]:
+def _span(by: _By, low: bytes, high: bytes) -> MemberSpan:
     if by == "rank":
-        return Ranks(integer(low), integer(high)).of
+        return Ranks(integer(low), integer(high))
     if by == "score":
-        span = floats.scores(low, high)
-        return lambda ranking: [one for one in ranking if span.has(one[0])]
-    first, beyond = _place(low, skips=b"("), _place(high, skips=b"[")
-    return lambda ranking: [one for one in ranking if first <= (0, one[1]) < beyond]
+        return floats.scores(low, high)
+    return NameSpan(_next_name(low, skips=b"("), _next_name(high, skips=b"["))
 
 
-def _place(end: bytes, skips: bytes) -> tuple[int, bytes]:
-    """An end of BYLEX among the names, each of which is `(0, name)`."""
+def _next_name(end: bytes, skips: bytes) -> bytes | None:
+    """The lowest name that comes after an end of BYLEX; None if none does."""
     if end in (b"-", b"+"):
-        return -1 if end == b"-" else 1, b""
+        return b"" if end == b"-" else None
     if end[:1] not in (b"(", b"["):
         raise Failure("ERR min or max not valid string range item")
-    return 0, end[1:] + (b"\0" if end[:1] == skips else b"")
+    return end[1:] + (b"\0" if end[:1] == skips else b"")
 
 
 def _scored(ranking: Sequence[tuple[float, bytes]]) -> Scored:

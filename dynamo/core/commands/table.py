@@ -1,5 +1,6 @@
 """The table of the commands on keys. A script can call exactly these."""
 
+from operator import iand, ior, isub
 from typing import Final
 
 from dynamo.core.commands import collections, expiry, keys, pops, sorted_sets, strings
@@ -62,6 +63,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("hkeys", 2, _GET, collections.hkeys),
     Row("hvals", 2, _GET, collections.hvals),
     Row("hscan", -3, _GET, collections.scan(Kind.HASH)),
+    Row("hrandfield", -2, _GET, collections.at_random(Kind.HASH, b"WITHVALUES")),
     # sets
     Row("sadd", -3, _PUT, collections.sadd),
     Row("srem", -3, _PUT, collections.remove(Kind.SET)),
@@ -71,6 +73,10 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("scard", 2, _GET, collections.scard),
     Row("sscan", -3, _GET, collections.scan(Kind.SET)),
     Row("spop", -2, _GET + _PUT, collections.spop),
+    Row("srandmember", -2, _GET, collections.at_random(Kind.SET)),
+    Row("sunion", -2, _GET, collections.combined(ior), keys=(1, -1, 1)),
+    Row("sinter", -2, _GET, collections.combined(iand), keys=(1, -1, 1)),
+    Row("sdiff", -2, _GET, collections.combined(isub), keys=(1, -1, 1)),
     # sorted sets
     Row("zadd", -4, _PUT, sorted_sets.zadd, reads_with=(b"INCR", 2)),
     Row("zincrby", 4, _GET + _PUT, sorted_sets.zadd),
@@ -92,6 +98,7 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("zrevrangebyscore", -4, _GET, sorted_sets.zrange("score", is_reversed=True)),
     Row("zrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=False)),
     Row("zrevrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=True)),
+    Row("zrandmember", -2, _GET, collections.at_random(Kind.ZSET, b"WITHSCORES")),
     Row("zscan", -3, _GET, collections.scan(Kind.ZSET)),
     *(row for row in pops.ROWS if "z" in row.name),
 )

@@ -18,7 +18,7 @@ import enum
 import math
 import re
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator, MutableMapping
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
@@ -127,14 +127,20 @@ Entry: TypeAlias = Mark | Text | Claim | Run | Sketch | Score | FloatRun
 
 Dots: TypeAlias = Container[tuple[Actor, int]]
 
+Ending: TypeAlias = Callable[[tuple[bytes, ...]], Dots]
+"""The dots of those entries at a path that end before their key does (`merging/overlay.py`)."""
+
 Shown: TypeAlias = "bytes | int | float | bool | list[bytes] | dict[bytes, Shown]"
+
+Children: TypeAlias = MutableMapping[bytes, "Node"]
+"""A `dict`, or for the root of a large collection `members/chunked.py`."""
 
 
 class Node(Struct, array_like=True, omit_defaults=True, gc=False):
     """A key, a field or a member."""
 
     entries: tuple[Entry, ...] = ()
-    children: dict[bytes, "Node"] = {}
+    children: Children = {}
 
     @property
     def exists(self) -> bool:

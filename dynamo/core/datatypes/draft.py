@@ -20,6 +20,9 @@ from dynamo.core.datatypes.content import (
     Sketch,
 )
 from dynamo.core.datatypes.editor import PLAIN_OBJECT, Editor, Refused
+from dynamo.core.datatypes.members.chunked import is_chunked, maybe_claimed
+from dynamo.core.datatypes.members.queries import MemberQuery
+from dynamo.core.datatypes.members.selecting import select
 from dynamo.core.datatypes.merging.trees import is_pending
 from dynamo.core.datatypes.operations import (
     Add,
@@ -43,7 +46,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Trim,
 )
-from dynamo.core.datatypes.versions import pack, unpack_content
+from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_content
 from dynamo.core.expiry import NEVER_MS
 
 
@@ -54,13 +57,18 @@ class Draft(Editor):
         """A function that undoes all later operations."""
         before = self.content, list(self.expired)
         flags = self.is_changed, self.has_deleted, self.has_claims
-        lives = [(life, pack(life)) for life in (self.content, *self.expired) if life]
+        lives = [
+            (life, copy_of(life) if is_chunked(life.root) else pack(life))
+            for life in (self.content, *self.expired)
+            if life
+        ]
 
         def undo() -> None:
             self.content, self.expired = before
             self.is_changed, self.has_deleted, self.has_claims = flags
-            for life, packed in lives:  # in place, since a life is told by its identity
-                for name, value in asdict(unpack_content(packed)).items():
+            for life, saved in lives:  # in place, since a life is told by its identity
+                old = unpack_content(saved) if isinstance(saved, bytes) else saved
+                for name, value in asdict(old).items():
                     setattr(life, name, value)
 
         return undo
@@ -76,8 +84,8 @@ class Draft(Editor):
         match operation:
             case Increment(kind, by, path):
                 return Result(self._increment(kind, by, path))
-            case Look():
-                return Result(self.moment.now_ms, self._packed())
+            case Look(query):
+                return Result(self.moment.now_ms, self._packed(query))
             case SetText():
                 return self._set_text(operation)
             case Touch():
@@ -116,8 +124,12 @@ class Draft(Editor):
 
     # -- the key as a whole ----------------------------------------------------------------------
 
-    def _packed(self) -> bytes:
-        return b"" if self.content is None else pack(self.content)
+    def _packed(self, query: MemberQuery | None = None) -> bytes:
+        if (content := self.content) is None:
+            return b""
+        if query is not None and is_chunked(content.root) and query.kind in (None, content.kind):
+            return pack(select(content.root, content.kind, query))
+        return pack_content(content)
 
     def _packed_string(self) -> bytes:
         self._find(Kind.STRING)
@@ -208,7 +220,7 @@ class Draft(Editor):
         """Only now does a claim replace what has expired, which a late extension could revive."""
         lives, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
         for life in lives:
-            for name, node in [(None, life.root), *life.root.children.items()]:
+            for name, node in [(None, life.root), *maybe_claimed(life.root, dot).items()]:
                 claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
                 if (claim := claims.get(dot)) is None:
                     continue

@@ -1,6 +1,7 @@
 """Changes the entries of a key under the dot of one update. `draft.py` has the key as a whole."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Collection, Iterable
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -9,7 +10,7 @@ from dynamo.core.datatypes.content import (
     NUMBERS,
     Claim,
     Content,
-    Dots,
+    Ending,
     Entry,
     Kind,
     Node,
@@ -17,7 +18,12 @@ from dynamo.core.datatypes.content import (
     Sketch,
     Text,
 )
-from dynamo.core.datatypes.merging.trees import has_removed
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked
+from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, order_of
+from dynamo.core.datatypes.members.queries import SELECTED_MAX, TOO_MANY
+from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.merging import large
+from dynamo.core.datatypes.merging.trees import has_removed, without
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.operations import (
     AddScores,
@@ -32,6 +38,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Dot
 from dynamo.core.siblings import Context
+from dynamo.errors import BadRequest
 
 PLAIN_OBJECT = "the key holds a plain object; delete it first, or use another key"
 
@@ -62,7 +69,7 @@ class Editor:
         dot: Dot,
         moment: Moment,
         context: Context | None = None,
-        ending: Dots = (),
+        ending: Ending | None = None,
     ) -> None:
         """Begin with `content` and `expired`, which are changed in place.
 
@@ -75,7 +82,7 @@ class Editor:
         self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
         self.ranked = 0
         self._context = context
-        self._ending = ending
+        self._ending = ending or _nothing_ends
 
     # -- entries ---------------------------------------------------------------------------------
 
@@ -85,7 +92,7 @@ class Editor:
         if number is None:
             raise Refused(Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits")
         # A run can span twice the range of a value, so a full one is followed by a new one.
-        lasting = self._lasting(node)
+        lasting = self._lasting(node, path)
         runs = [one for one in lasting if type(one) is Run and one.actor == self.dot.actor]
         if all(one.counter != self.dot.counter for one in runs):
             runs.append(Run(*self.dot, 0, 0))
@@ -105,7 +112,7 @@ class Editor:
             if not (is_claim and name in old)
         }
         if not (is_claim or self.claims_texts):  # a claim replaces them when it is confirmed
-            self._remove_expired(assign.kind, assign.path, lambda _: fields)
+            self._remove_expired(assign.kind, assign.path, fields)
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
@@ -133,9 +140,10 @@ class Editor:
         others = (entry for entry in node.entries if entry is not first)
         node.entries = (replace(first, registers=registers), *others)
 
-    def _lasting(self, node: Node) -> list[Entry]:
+    def _lasting(self, node: Node, path: Path = ()) -> list[Entry]:
         """The entries that an update may continue, since they last as long as the key does."""
-        return [one for one in node.entries if (one.actor, one.counter) not in self._ending]
+        ending = self._ending(path)
+        return [one for one in node.entries if (one.actor, one.counter) not in ending]
 
     def _remove(self, remove: Remove) -> int:
         children = self._find(remove.kind, remove.path).children
@@ -144,20 +152,18 @@ class Editor:
                 shown = name.decode(errors="replace")
                 raise Refused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
         present = [name for name in dict.fromkeys(remove.names) if name in children]
-        self._remove_expired(remove.kind, remove.path, lambda _: remove.names)
+        self._remove_expired(remove.kind, remove.path, remove.names)
         if self.content is not None:
             self._remove_from(self.content.root, remove.path, remove.names)
             if not self.content.root.exists:
                 self.content = None
         return sum(name not in children for name in present)
 
-    def _remove_expired(
-        self, kind: Kind, path: Path, names_in: Callable[[Node], Iterable[bytes]]
-    ) -> None:
+    def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
         """Remove children from the expired lives, so that no late extension brings them back."""
         for life in self.expired:
             if life.kind is kind:
-                self._remove_from(life.root, path, names_in(life.root))
+                self._remove_from(life.root, path, names)
         self.expired = [life for life in self.expired if life.root.exists]
 
     def _remove_from(self, node: Node, path: Path, names: Iterable[bytes]) -> None:
@@ -184,27 +190,58 @@ class Editor:
         members = self._find(Kind.ZSET).children
         new, result = sorted_sets.with_scores(members, adding, self.dot, self._ending)
         if not adding.increments:  # an old score would be concurrent if its life is extended
-            self._remove_expired(Kind.ZSET, (), lambda _: new)
+            self._remove_expired(Kind.ZSET, (), new)
         self._put(Kind.ZSET, (), new)
         return result
 
     def _trim(self, trim: Trim) -> int:
-        names = sorted_sets.within(self._ranked(self._find(Kind.ZSET)), trim.span)
-        if isinstance(span := trim.span, Scores):
-            self._remove_expired(
-                Kind.ZSET, (), lambda root: sorted_sets.within(self._ranked(root), span)
-            )
-        return self._remove(Remove(Kind.ZSET, tuple(names)))
+        order = self._order(self._find(Kind.ZSET), Kind.ZSET)
+        for life in self.expired if isinstance(trim.span, Scores) else ():
+            if life.kind is Kind.ZSET:
+                its = self._order(life.root, Kind.ZSET)
+                if not self._cut(life.root, its, ranks := its.ranks(trim.span)):
+                    self._remove_from(life.root, (), its.names(ranks.start, ranks.stop))
+        return self._remove_ranks(Kind.ZSET, order, order.ranks(trim.span))
 
     def _pop(self, pop: Pop) -> Result:
-        root = self._ranked(self._find(pop.kind))
-        names = sorted_sets.to_pop(root, pop, self.dot)
-        packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
-        return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
+        order = self._order(root := self._find(pop.kind), pop.kind)
+        if pop.kind is Kind.SET and not is_chunked(root):  # its order is not random
+            names = sorted_sets.drawn(root, pop.count, self.dot)
+            packed = sorted_sets.packed(pop.kind, {name: root.children[name] for name in names})
+            return Result(self._remove(Remove(pop.kind, tuple(names))), packed)
+        ranks = sorted_sets.to_pop(len(order), pop, self.dot)
+        if len(ranks) > SELECTED_MAX:
+            raise BadRequest(f"{TOO_MANY}; pop fewer")
+        members = dict(islice(order.members_from(ranks.start), len(ranks)))
+        packed = sorted_sets.packed(pop.kind, members)
+        return Result(self._remove_ranks(pop.kind, order, ranks), packed)
 
-    def _ranked(self, root: Node) -> Node:
-        self.ranked += len(root.children)
-        return root
+    def _order(self, root: Node, kind: Kind) -> MemberOrder:
+        self.ranked += BATCH_MEMBERS if is_chunked(root) else len(root.children)
+        return order_of(root, kind)
+
+    def _remove_ranks(self, kind: Kind, order: MemberOrder, ranks: range) -> int:
+        """Remove the members with these ranks in the key's order. Returns how many."""
+        before = replace(root := self._find(kind))
+        if not self._cut(root, order, ranks):
+            return self._remove(Remove(kind, tuple(order.names(ranks.start, ranks.stop))))
+        for life in self.expired:
+            if life.kind is kind:
+                removed = without(before, root)
+                life.root.children = large.reduced_children(life.root, removed, _nothing_left)
+        self._remove(Remove(kind, ()))  # drops the lives that are empty now
+        return len(ranks)
+
+    def _cut(self, root: Node, order: MemberOrder, ranks: range) -> bool:
+        """Remove a span if that is long work. Returns whether it was."""
+        if (
+            len(ranks) <= BATCH_MEMBERS
+            or type(order) is not ChunkedOrder
+            or self._context is not None
+        ):
+            return False
+        root.children, self.is_changed = order.without(ranks), True
+        return True
 
     # -- nodes -----------------------------------------------------------------------------------
 
@@ -243,5 +280,18 @@ class Editor:
 def _spare(node: Node, context: Context) -> bool:
     """Remove from a node all that a context covers. Returns whether anything is left."""
     node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
-    node.children = {name: child for name, child in node.children.items() if _spare(child, context)}
+    if type(children := node.children) is ChunkedMembers:
+        node.children = large.mapped_children(
+            frozenset(context.items()), children, lambda one: one if _spare(one, context) else None
+        )
+    else:
+        node.children = {name: one for name, one in children.items() if _spare(one, context)}
     return node.exists
+
+
+def _nothing_left(_node: Node, _other: Node) -> Node:
+    return Node()
+
+
+def _nothing_ends(_path: Path) -> tuple[()]:
+    return ()

@@ -11,11 +11,15 @@ commutative, associative and idempotent because that merge is. Its steps are in 
 
 Only the last step knows the time, so time only hides. An update that finds its key expired begins a
 new life, and keeps the old one beside it (`updates.py`), since another replica may extend that.
+
+With its forest, the join of a large collection may raise `Unfinished` or `ChunksMissing`.
+Without it, the result is an outline (`merging/large.py`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
 
 from dynamo.core import expiry
+from dynamo.core.chunks.forest import Forest
 from dynamo.core.codec import decode_value
 from dynamo.core.datatypes.content import Content, Kind, Node
 from dynamo.core.datatypes.merging.deletes import without_ended
@@ -48,16 +52,18 @@ def holds_datatype(state: Siblings) -> bool:
     return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
-def versions_of(values: Sequence[Value]) -> list[Version]:
+def versions_of(values: Sequence[Value], forest: Forest | None = None) -> list[Version]:
     """Those of these siblings that belong to a data type.
 
     Raises:
         CodecError: one is malformed.
     """
-    return [to_version(value) for value in values if value.datatype_state]
+    return [to_version(value, forest) for value in values if value.datatype_state]
 
 
-def content_of(values: Sequence[Value], now_ms: int) -> Content | None:
+def content_of(
+    values: Sequence[Value], now_ms: int, forest: Forest | None = None
+) -> Content | None:
     """What a key with these siblings holds, as the caller's own copy; None if nothing.
 
     Plain objects count only if there is no data type beside them.
@@ -65,16 +71,18 @@ def content_of(values: Sequence[Value], now_ms: int) -> Content | None:
     Raises:
         CodecError: a value is malformed.
     """
-    return join(versions_of(values), now_ms) or object_in(values, now_ms)
+    return join(versions_of(values, forest), now_ms) or object_in(values, now_ms)
 
 
-def content_now(values: Sequence[Value], cluster_ms: Callable[[], int]) -> Content | None:
+def content_now(
+    values: Sequence[Value], cluster_ms: Callable[[], int], forest: Forest | None = None
+) -> Content | None:
     """`content_of` at the time of `time_for`. Most keys have one value with one life."""
     if len(values) == 1 and values[0].datatype_state:
-        lives, at_ms = to_version(values[0]).lives, values[0].expires_at_ms
+        lives, at_ms = to_version(values[0], forest).lives, values[0].expires_at_ms
         if len(lives) == 1 and (at_ms is None or cluster_ms() < at_ms):
             return lives[0]
-    return content_of(values, time_for(values, cluster_ms))
+    return content_of(values, time_for(values, cluster_ms), forest)
 
 
 def time_for(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:

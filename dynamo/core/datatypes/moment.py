@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from dynamo.core.chunks.forest import Forest
 from dynamo.core.ids import Actor
 
 
@@ -20,6 +21,7 @@ class Moment(NamedTuple):
         is_remote: whether an actor is of another region, whose claims are no rivals.
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
+        forest: the chunks of the key; None where it can have none.
     """
 
     now_ms: int
@@ -30,3 +32,4 @@ class Moment(NamedTuple):
     is_remote: Callable[[Actor], bool] = lambda _actor: False
     is_space_short: bool = False
     is_ordered: bool = False
+    forest: Forest | None = None

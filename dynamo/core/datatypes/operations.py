@@ -6,18 +6,23 @@ missing is made, and a key or field of which nothing is left is gone, unless `Ke
 """
 
 import enum
-from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+from collections.abc import Mapping
+from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
-from dynamo.core.datatypes.versions import DEPTH_MAX, unpack_content
+from dynamo.core.datatypes.members.queries import MemberQuery, Selected
+from dynamo.core.datatypes.members.queries import Ranks as Ranks
+from dynamo.core.datatypes.members.queries import Scores as Scores
+from dynamo.core.datatypes.versions import DEPTH_MAX, unpack_content, unpacker
 from dynamo.core.ids import Actor
 
 Path = Annotated[tuple[bytes, ...], Meta(max_length=DEPTH_MAX)]
 
-_T = TypeVar("_T")
+_SELECTED_START: Final = b"\x94"  # no packed content is an array of four
+_unpack_selected = unpacker(Selected, "members of a collection")
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
@@ -25,7 +30,13 @@ class _Operation(Struct, frozen=True, array_like=True, tag=True):
 
 
 class Look(_Operation, frozen=True):
-    """Changes nothing. Result: `found` as the operations before have left it, and the time."""
+    """Changes nothing. Result: `found` as the operations before have left it, and the time.
+
+    Of a large collection, `found` is only the outline; or the result has the answer to `query`
+    instead. Nodes below level 4 have no such keys, and ignore that field.
+    """
+
+    query: MemberQuery | None = None
 
 
 LOOK: Final = Look()
@@ -144,31 +155,6 @@ class AddScores(_Operation, frozen=True):
     only_to: Literal["higher", "lower"] | None = None
     increments: bool = False
     counts_changed: bool = False
-
-
-class Ranks(Struct, frozen=True, array_like=True, tag=True):
-    """The places from `first` to `last`, with both. The lowest is 0, and the highest also -1."""
-
-    first: int
-    last: int
-
-    def of(self, ranking: list[_T]) -> list[_T]:
-        """What is at these places."""
-        return ranking[self.first : self.last + 1 or None]
-
-
-class Scores(Struct, frozen=True, array_like=True, tag=True):
-    """The scores between two ends."""
-
-    low: float
-    high: float
-    has_low: bool = True
-    has_high: bool = True
-
-    def has(self, score: float) -> bool:
-        """Whether a score is one of them."""
-        is_above = score >= self.low if self.has_low else score > self.low
-        return is_above and (score <= self.high if self.has_high else score < self.high)
 
 
 class Trim(_Operation, frozen=True):
@@ -355,6 +341,10 @@ class Result(Struct, frozen=True, array_like=True):
         """What the key held, for operations that tell it; None if it was missing."""
         return unpack_content(self.packed) if self.packed else None
 
+    def answer_to(self, _query: MemberQuery) -> Selected | None:
+        """What a large collection has answered to its `Look`; None if there is `found`."""
+        return _unpack_selected(self.packed) if self.packed[:1] == _SELECTED_START else None
+
 
 class Seen(Struct, frozen=True):
     """The result of a `LOOK` by a read. It is a `Result` whose content needs no decoding."""
@@ -362,6 +352,11 @@ class Seen(Struct, frozen=True):
     found: Content | None
     number: int = 0
     refusal: None = None
+    answers: Mapping[MemberQuery, Selected] | None = None
+
+    def answer_to(self, query: MemberQuery) -> Selected | None:
+        """What a large collection has answered; None if `found` has to tell."""
+        return None if self.answers is None else self.answers.get(query)
 
 
 Outcome: TypeAlias = Result | Seen

@@ -10,21 +10,29 @@ from collections.abc import Mapping
 
 import mmh3
 
-from dynamo.core.datatypes.content import Content, Dots, FloatRun, Kind, Node, Score, exact_parts
+from dynamo.core.datatypes.content import (
+    Content,
+    Dots,
+    Ending,
+    FloatRun,
+    Kind,
+    Node,
+    Score,
+    exact_parts,
+)
+from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
 from dynamo.core.datatypes.operations import (
     AddScores,
     Pop,
-    Ranks,
     Refusal,
     Result,
-    Scores,
 )
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Dot
 
 
 def with_scores(
-    members: Mapping[bytes, Node], adding: AddScores, dot: Dot, ending: Dots
+    members: Mapping[bytes, Node], adding: AddScores, dot: Dot, ending: Ending
 ) -> tuple[dict[bytes, Node], Result]:
     """The members that an operation adds or changes, and its result. No `ending` run goes on."""
     new: dict[bytes, Node] = {}
@@ -40,25 +48,27 @@ def with_scores(
         if before is not None and not _may_move(before, score, adding):
             continue
         count += before is None or (adding.counts_changed and score != before)
-        moved = _incremented(old or Node(), score, dot, ending) if adding.increments else None
+        moved = None
+        if adding.increments:
+            moved = _incremented(old or Node(), score, dot, ending((name,)))
         new[name] = moved or Node((Score(*dot, score, adding.only_to == "lower"),))
     return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
 
 
-def within(root: Node, span: Ranks | Scores) -> list[bytes]:
-    """The members of a sorted set that a span has."""
-    if isinstance(span, Ranks):
-        return span.of([name for _, name in root.ranking])
-    return [name for name, member in root.children.items() if span.has(member.score)]
+def to_pop(size: int, pop: Pop, dot: Dot) -> range:
+    """The ranks that a pop takes from a sorted set, or from a set in the order of its hashes."""
+    count = min(pop.count, size)
+    first = size - count if pop.takes_highest else 0
+    if pop.kind is Kind.SET:  # long work must be the same when it is repeated, under another dot
+        seed = dot if count <= BATCH_MEMBERS else size
+        first = mmh3.hash(repr(seed), signed=False) % (size - count + 1)
+    return range(first, first + count)
 
 
-def to_pop(root: Node, pop: Pop, dot: Dot) -> list[bytes]:
-    """The members that a pop takes. Those of a set are drawn by a hash of the update's dot."""
-    if pop.kind is Kind.SET:
-        seed = mmh3.hash(repr(dot), signed=False)
-        return sorted(root.children, key=lambda name: mmh3.hash(name, seed))[: pop.count]
-    ranking = root.ranking[::-1] if pop.takes_highest else root.ranking
-    return [name for _, name in ranking[: pop.count]]
+def drawn(root: Node, count: int, dot: Dot) -> list[bytes]:
+    """The members that a pop takes from a small set, by a hash of the update's dot."""
+    seed = mmh3.hash(repr(dot), signed=False)
+    return sorted(root.children, key=lambda name: mmh3.hash(name, seed))[:count]
 
 
 def packed(kind: Kind, members: dict[bytes, Node]) -> bytes:

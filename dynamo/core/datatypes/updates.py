@@ -17,9 +17,11 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
-from dynamo.core.datatypes.content import Content, Dots
+from dynamo.core.datatypes.content import Content, Ending
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
+from dynamo.core.datatypes.members import forms
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
 from dynamo.core.datatypes.merging import deletes, resets
 from dynamo.core.datatypes.merging.overlay import Overlay, shown_of
 from dynamo.core.datatypes.moment import Moment
@@ -49,7 +51,8 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 
 MEMBERS_MAX = 10_000
-"""Members and fields of one key, at all depths together. Each update sends the whole value."""
+"""Members and fields, at all depths together, of what each update sends whole: a key that is not
+chunked, or one field of a map. Also the most that one update adds to a large collection."""
 
 APPENDED_BYTES_MAX = 2**30
 """The lengths after each `Append` of an update, together: each copies the whole string."""
@@ -121,7 +124,13 @@ def state_after_update(
     dot = Dot(actor, max(replaced.get(actor, 0), floor) + 1)
     old, moment = found.content, found.moment
     old_at_ms = old.expires_at_ms if old else None
+    if context and old and is_chunked(old.root) and update.operations == (Delete(),):
+        is_covered = all(context.get(one, 0) >= counter for one, counter in replaced.items())
+        context = None if is_covered else context  # then no member has to be visited
+    old_count = len(old.root.children) if old else 0
     draft = Draft(old, found.expired, dot, moment, context, found.ending)
+    # A join that took long is stored, so that the next request need not repeat it.
+    draft.is_changed = len(values) > 1 and moment.forest is not None and moment.forest.has_paused
     results = _results(draft, update, bytes_max, run_script)
     if update.is_atomic and results and results[-1].refusal is not None:
         return Updated(state, results[-1:] * len(update.operations))
@@ -131,8 +140,13 @@ def state_after_update(
     ):
         return Updated(state, results)
     seen, new = {**replaced, actor: dot.counter}, draft.content
+    if new is not None and len(new.root.children) > max(MEMBERS_MAX, old_count):
+        _check_growth(old_count, len(new.root.children), moment)
     value = found.replacement(draft, seen, bytes_max)
-    _check_size(value, new, values, moment.now_ms, bytes_max)
+    if new is not None and type(new.root.children) is ChunkedMembers:
+        _check_member(new.root.children.grown, bytes_max)
+    else:
+        _check_size(value, new, values, moment, bytes_max)
     due_ms = None
     if new is old and new is not None and old_at_ms is not None and old_at_ms < new.end_ms:
         due_ms = old_at_ms + LATE_MS
@@ -157,14 +171,14 @@ class _Found:
         named: the context of a delete that wins.
     """
 
-    ending: Dots = ()
+    ending: Ending | None = None
     named: Context = MappingProxyType({})
     _overlay: Overlay | None = None
     _versions: Sequence[Version] = ()
     _resetting: resets.Resetting | None = None
 
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
-        versions = versions_of(values)
+        versions = versions_of(values, moment.forest)
         level = max([moment.level, *[one.level for one in versions]])  # others may know it first
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that was asked knows it
@@ -203,6 +217,9 @@ class _Found:
             needed, spent = self._resetting.after(left, whole.lives, draft.dot.actor, moment)
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(lives=shown, resets=needed)
+        for life in whole.lives:
+            if moment.forest is not None and level >= 3:
+                forms.choose_form(life, moment.forest)
         value = to_value(whole, moment.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
         return to_value(least, moment.now_ms) if is_too_large else value
@@ -273,7 +290,7 @@ def _size_bytes(value: Value) -> int:
 
 
 def _check_size(
-    value: Value, content: Content | None, before: Sequence[Value], now_ms: int, bytes_max: int
+    value: Value, content: Content | None, before: Sequence[Value], moment: Moment, bytes_max: int
 ) -> None:
     """Concurrent updates can exceed a limit together. Such a key may change, but not grow."""
     if len(value.body) + len(value.datatype_state) <= min(bytes_max, _FEW_MEMBERS_BYTES):
@@ -283,12 +300,38 @@ def _check_size(
         raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
     if size <= _FEW_MEMBERS_BYTES or (members := _members(content)) <= MEMBERS_MAX:
         return
-    if members > _members(content_of(before, now_ms)):
-        raise BadRequest(
-            f"the key would have {members} members and fields, the most is {MEMBERS_MAX};"
-            " remove some, or spread them over several keys"
-        )
+    if members > _members(content_of(before, moment.now_ms, moment.forest)):
+        raise _too_many(members, MEMBERS_MAX, moment.forest.refusal if moment.forest else "")
+
+
+def _check_growth(before: int, after: int, moment: Moment) -> None:
+    """For a key that grows, and has more than `MEMBERS_MAX` children."""
+    if (forest := moment.forest) is None or forest.refusal:
+        raise _too_many(after, MEMBERS_MAX, forest.refusal if forest else "")
+    if after > forms.CHUNKED_MEMBERS_MAX:
+        raise _too_many(after, forms.CHUNKED_MEMBERS_MAX)
+    if after - before > MEMBERS_MAX:
+        raise BadRequest(f"one update adds at most {MEMBERS_MAX} members to a key; send several")
+
+
+def _check_member(encoded: bytes, bytes_max: int) -> None:
+    """A member of a large collection has the limits of a small key."""
+    if len(encoded) > bytes_max:
+        raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
+    is_long = len(encoded) > _FEW_MEMBERS_BYTES
+    if is_long and (count := sum(1 for _ in decode_member(encoded).below())) > MEMBERS_MAX:
+        raise _too_many(count, MEMBERS_MAX, "they are in one field of a map")
+
+
+def _too_many(count: int, count_max: int, reason: str = "") -> BadRequest:
+    return BadRequest(
+        f"the key would have {count} members and fields, the most is {count_max}"
+        f"{reason and f', since {reason}'}; remove some, or spread them over several keys"
+    )
 
 
 def _members(content: Content | None) -> int:
-    return 0 if content is None else sum(1 for _ in content.root.below())
+    if content is None:
+        return 0
+    root = content.root
+    return len(root.children) if is_chunked(root) else sum(1 for _ in root.below())

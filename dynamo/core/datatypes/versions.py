@@ -10,6 +10,8 @@
 Both are MessagePack. The value expires with the last of its lives. A tombstone has no body, and
 below level 4 it has the state of level 2.
 
+The body of a large collection is a head (`core/chunks/heads.py`).
+
 A value without `datatype_state` is a plain object, whatever its bucket and its content type.
 """
 
@@ -18,7 +20,10 @@ from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.datatypes.content import Content, FloatRun, Run
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, split_head
+from dynamo.core.datatypes.content import Content, FloatRun, Node, Run
+from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
 from dynamo.core.values import Value, make_value
@@ -30,6 +35,7 @@ LIVES_MAX: Final = 9
 DEPTH_MAX: Final = 32
 """The deepest nesting of maps."""
 
+_HEAD_START: Final = b"\x92"  # a `Content` has more than two fields
 _T = TypeVar("_T")
 _LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # arrays of two and five items
 
@@ -67,7 +73,7 @@ class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at_ms: Annotated[int, msgspec.Meta(le=2**62)]
 
 
-unpack_content = unpacker(Content, "the content of a data type")
+_unpack_content = unpacker(Content, "the content of a data type")
 _unpack_seen = unpacker(dict[Actor, int], "the clock of a data type")
 _unpack_state = unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
 _unpack_state_of_level_4 = unpacker(
@@ -114,12 +120,17 @@ def to_value(version: Version, now_ms: int) -> Value:
         state = state, first_ms, origins, ended, resets
     elif level == 3 and lives:
         state = state, first_ms
-    body = pack(lives if level >= 3 else lives[-1]) if lives else b""
-    return make_value(body, "", "", (), (), (), now_ms, last_ms, pack(state), not lives)
+    for life in lives:
+        if type(life.root.children) is ChunkedMembers:
+            body, form = _pack_head(lives), CHUNKED
+            break
+    else:
+        body, form = pack(lives if level >= 3 else lives[-1]) if lives else b"", ""
+    return make_value(body, form, "", (), (), (), now_ms, last_ms, pack(state), not lives)
 
 
-def to_version(value: Value) -> Version:
-    """The inverse of `to_value`.
+def to_version(value: Value, forest: Forest | None = None) -> Version:
+    """The inverse of `to_value`. Without the forest of its key, a large collection is an outline.
 
     Raises:
         CodecError: the value is none of a data type.
@@ -127,7 +138,10 @@ def to_version(value: Value) -> Version:
     state, level, at_ms = value.datatype_state, level_of(value), value.modified_at_ms
     lives: list[Content] = []
     if not value.deleted:
-        lives = _unpack_lives(value.body) if level >= 3 else [unpack_content(value.body)]
+        if value.content_type == CHUNKED:
+            lives = _unpack_head(value.body, forest)
+        else:
+            lives = _unpack_lives(value.body) if level >= 3 else [_unpack_content(value.body)]
         last = lives[0] if len(lives) == 1 else max(lives, key=_end_ms)
         last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
     if level >= 4:
@@ -169,6 +183,43 @@ def resets_of(value: Value) -> Sequence[Reset]:
         CodecError: the value is malformed.
     """
     return _unpack_state_of_level_4(value.datatype_state)[4] if level_of(value) >= 4 else ()
+
+
+def pack_content(content: Content) -> bytes:
+    """What a key holds, for a result. Of a large collection that is its outline."""
+    return _pack_head([content]) if type(content.root.children) is ChunkedMembers else pack(content)
+
+
+def unpack_content(data: bytes) -> Content:
+    """The inverse of `pack_content`. It raises only `CodecError`."""
+    return _unpack_head(data, None)[0] if data[:1] == _HEAD_START else _unpack_content(data)
+
+
+def copy_of(life: Content) -> Content:
+    """One that no change of the original reaches."""
+    if type(children := life.root.children) is not ChunkedMembers:
+        return _unpack_content(pack(life))
+    return msgspec.structs.replace(life, root=Node(life.root.entries, children.copy()))
+
+
+def _pack_head(lives: Sequence[Content]) -> bytes:
+    tries: list[Tries | None] = [None] * len(lives)
+    rest = list(lives)
+    for at, life in enumerate(lives):
+        if type(children := life.root.children) is ChunkedMembers:
+            tries[at] = children.tries
+            rest[at] = msgspec.structs.replace(life, root=Node(life.root.entries))
+    return head_body(tries, pack(rest))
+
+
+def _unpack_head(body: bytes, forest: Forest | None) -> list[Content]:
+    tries, rest = split_head(body)
+    if len(lives := _unpack_lives(rest)) != len(tries):
+        raise CodecError(f"a head has the roots of {len(tries)} lives, and {len(lives)} lives")
+    for life, its in zip(lives, tries, strict=True):
+        if its is not None:
+            life.root.children = ChunkedMembers(life.kind, its, forest)
+    return lives
 
 
 def _end_ms(life: Content) -> float:

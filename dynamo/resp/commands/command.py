@@ -126,6 +126,10 @@ class Client:
         """The cluster's time."""
         return self.api.cluster_ms()
 
+    def seed(self) -> int:
+        """See `Caller`."""
+        return self.api.random_bits(63)
+
 
 Runner: TypeAlias = Callable[[Client, Words], Awaitable[Reply]]
 """A command that runs alone: after all before it, and not in a MULTI."""

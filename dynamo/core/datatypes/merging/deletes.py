@@ -14,6 +14,7 @@ time.
 
 from collections.abc import Iterable, Sequence
 
+from dynamo.core.datatypes.members.chunked import first_dot
 from dynamo.core.datatypes.moment import Moment
 from dynamo.core.datatypes.versions import Origins, Version
 from dynamo.core.expiry import NEVER_MS
@@ -74,7 +75,7 @@ def _origins_of(version: Version) -> Origins:
     if version.origins is not None:
         return version.origins
     life = version.lives[-1]
-    first = sorted(life.root.dots, key=lambda dot: dot[::-1])[:1]
+    first = [dot] if (dot := first_dot(life.root)) else []
     return Origins(first, min(life.created_at_ms, NEVER_MS))
 
 

@@ -28,12 +28,14 @@ import enum
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import cache, partial, reduce
 
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Content, Kind, Node, Text
-from dynamo.core.datatypes.merging import resets
+from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
+from dynamo.core.datatypes.members.rewriting import BATCH_MEMBERS
+from dynamo.core.datatypes.merging import large, resets
 from dynamo.core.datatypes.merging.trees import (
     Trees,
     hides,
@@ -41,6 +43,7 @@ from dynamo.core.datatypes.merging.trees import (
     shown_texts,
     without,
     without_hidden,
+    without_hidden_by,
 )
 from dynamo.core.datatypes.versions import Version
 from dynamo.core.ids import Actor
@@ -86,7 +89,8 @@ class Lives:
         trees += [(resets.tree_of(one.resets), at) for at, one in enumerate(versions) if one.resets]
         self._dots = cache(partial(_dots_of, self._lives))
         seen = [version.seen for version in versions]
-        self._trees = Trees(seen, [at for _, at in trees], [root for root, _ in trees])
+        kinds = [life.kind for life in self._lives] + [None] * (len(trees) - len(owned))
+        self._trees = Trees(seen, [at for _, at in trees], [root for root, _ in trees], kinds)
 
     def joined(self) -> list[Content]:
         """Each life once, if anything is left of it. The one that ends last comes last."""
@@ -109,7 +113,12 @@ class Lives:
             for place in hiding:
                 _hide(lives[at], one, found[place][0])
             alike = [place for place in hiding if found[place][0].kind is one.kind]
-            if alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP):
+            if not (alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP)):
+                continue
+            roots = [found[place][0].root for place in alike]
+            if any(map(is_chunked, (one.root, *roots))):
+                lives[at].root = reduce(without_hidden_by, roots, lives[at].root)
+            else:
                 lives[at].root = without_hidden(lives[at].root, texts(at), map(texts, alike))
         return sorted((life for life in lives if life.root.exists), key=_order)
 
@@ -166,8 +175,14 @@ class Lives:
         return _overlap(life, first) and (
             first.end_ms <= life.end_ms
             or hides(life.root, first.root)
-            or not self._dots(at).isdisjoint(self._dots(group.members[0]))
+            or self._share_an_entry(at, group.members[0])
         )
+
+    def _share_an_entry(self, one: int, other: int) -> bool:
+        roots = self._lives[one].root, self._lives[other].root
+        if any(map(is_chunked, roots)):
+            return large.share_an_entry(*roots)
+        return not self._dots(one).isdisjoint(self._dots(other))
 
     def _say(self, at: int) -> _Say:
         life = self._lives[at]
@@ -221,7 +236,8 @@ def _distance(life: Content, home: _Group) -> tuple[int, bool, bool, float]:
 def _hide(life: Content, whole: Content, other: Content) -> None:
     """Rule 5 for a life as a whole. `whole` is the life before anything was hidden."""
     if whole.kind is not other.kind:
-        life.root = Node() if _rank(whole) < _rank(other) else life.root
+        is_known = not (is_outline(whole.root) or is_outline(other.root))
+        life.root = Node() if is_known and _rank(whole) < _rank(other) else life.root
     elif hides(other.root, whole.root) and other.end_ms < life.end_ms:
         life.expires_at_ms = other.expires_at_ms
 
@@ -234,6 +250,10 @@ def _order(life: Content) -> tuple[float, int, tuple[Actor, int], list[tuple[Act
 
 
 def _rank(life: Content) -> tuple[bool, int, Kind]:
-    """Of kinds. A life that has only pending claims hides no other."""
-    entries = (entry for node in (life.root, *life.root.below()) for entry in node.entries)
+    """Of kinds. A life that has only pending claims hides no other.
+
+    Of a large collection, the first members stand for all.
+    """
+    below = itertools.islice(life.root.below(), BATCH_MEMBERS if is_chunked(life.root) else None)
+    entries = (entry for node in (life.root, *below) for entry in node.entries)
     return not all(map(is_pending, entries)), life.created_at_ms, life.kind

@@ -11,9 +11,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.datatypes.content import Content, Node
+from dynamo.core.datatypes.content import Content, Dots, Node
 from dynamo.core.datatypes.merging.trees import overlaid, without
-from dynamo.core.datatypes.versions import pack, unpack_content
+from dynamo.core.datatypes.versions import copy_of
 
 SKEW_MS: Final = 1000
 """A life that begins up to so far ahead shows that this node is behind, so the one before has
@@ -42,17 +42,21 @@ class Overlay:
 
     Attributes:
         content: all of them as one; the update changes it in place.
-        ending: the dots of those entries that end before `content` does.
     """
 
     def __init__(self, shown: Sequence[Content]) -> None:
         self._shorter = [
-            unpack_content(pack(replace(life, root=without(life.root, shown[-1].root))))
-            for life in shown[:-1]
+            copy_of(replace(life, root=without(life.root, shown[-1].root))) for life in shown[:-1]
         ]
         self.content = as_one(shown)
         self._named_by = self.content and self.content.named_by
-        self.ending = {dot for life in self._shorter for dot in life.root.dots}
+
+    def ending(self, path: Sequence[bytes]) -> Dots:
+        """The dots of those entries at a path that end before `content` does."""
+        nodes = [life.root for life in self._shorter]
+        for name in path:
+            nodes = [node.children[name] for node in nodes if name in node.children]
+        return {(entry.actor, entry.counter) for node in nodes for entry in node.entries}
 
     def apart(self, content: Content | None, lives_max: int) -> list[Content]:
         """The lives that an update has left, if it ended with this content.

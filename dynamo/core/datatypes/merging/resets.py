@@ -14,33 +14,42 @@ A run that is left with no changes is *spent*. A version that forgets its reset 
 with all later increments, as it does below level 4. That loses nothing once its actor has seen the
 reset, so an actor forgets the resets of its own spent runs. Those of an actor that never writes
 again are forgotten a day after they are settled, and all of them while space is short.
+
+Every update of a large collection sends its resets. So it keeps only the newest `LARGE_SPENT_MAX`
+spent ones, and one update records those of as many members.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import NUMBERS, Content, FloatRun, Kind, Node, Run, exact_parts
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
+from dynamo.core.datatypes.members.rewriting import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.datatypes.moment import Moment
-from dynamo.core.datatypes.versions import Reset, Version
+from dynamo.core.datatypes.versions import Reset, Version, copy_of
 from dynamo.core.ids import Actor
 from dynamo.core.siblings import Context
 
 KEPT_MS: Final = 86_400_000
 """Allows for a link that works in only one direction."""
 
+LARGE_SPENT_MAX: Final = 500
+
 AnyRun: TypeAlias = Run | FloatRun
 RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
 """The path of a run's node, its dot, and its type."""
 
 _RUNS: Final = Run, FloatRun
+_WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
 
-def runs_in(lives: Iterable[Content]) -> dict[RunId, AnyRun]:
-    """All runs of some lives."""
-    roots = [life.root for life in lives if life.kind not in (Kind.SET, Kind.GSET)]
+def runs_in(lives: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
+    """All runs of some lives; of a large collection, only those in the members with these names."""
+    roots = [_part(life.root, names) for life in lives if life.kind not in _WITHOUT_RUNS]
     return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
@@ -72,13 +81,19 @@ def tree_of(resets: Iterable[Reset]) -> Node:
 class Resetting:
     """Finds the resets for the version that an update writes."""
 
-    def __init__(self, versions: Sequence[Version], joined: Iterable[Content]) -> None:
+    def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
         """Note the runs and resets of a key, before the update changes its lives."""
-        self._runs = runs_in(joined)
         self._resets = latest(versions)
+        names = _names_of(self._resets) if self._resets else []
+        self._runs = runs_in(joined, names)
+        self._large = [
+            copy_of(life)
+            for life in joined
+            if is_chunked(life.root) and life.kind not in _WITHOUT_RUNS
+        ]
         self._complete = set(self._resets)
         for version in versions if self._resets else ():
-            runs, own = runs_in(version.lives), latest([version])
+            runs, own = runs_in(version.lives, names), latest([version])
             self._complete &= {
                 name
                 for name, reset in self._resets.items()
@@ -86,7 +101,7 @@ class Resetting:
             }
 
     def after(
-        self, left: Iterable[Content], stored: Iterable[Content], actor: Actor, moment: Moment
+        self, left: Sequence[Content], stored: Sequence[Content], actor: Actor, moment: Moment
     ) -> tuple[list[Reset], list[Reset]]:
         """The resets of runs that go on, and those of spent ones.
 
@@ -96,10 +111,14 @@ class Resetting:
             actor: of the update.
             moment: of the update.
         """
+        for life in self._large:
+            self._runs |= runs_in([life], _changed_names(life, left))
         if not (self._runs or self._resets):
             return [], []
         resets, complete = dict(self._resets), set(self._complete)
-        unchanged, going_on = runs_in(left), runs_in(stored)
+        is_large = any(is_chunked(life.root) for life in left)
+        names = _names_of([*self._runs, *resets]) if is_large else []
+        unchanged, going_on = runs_in(left, names), runs_in(stored, names)
         for name, run in self._runs.items():
             if name not in unchanged and (whole := _moved(run, resets.pop(name, None), None)):
                 resets[name] = Reset(name[0], whole, moment.now_ms)
@@ -110,6 +129,8 @@ class Resetting:
             if name in complete and name not in going_on and reset.run.actor != actor
             if not is_old(reset, moment.settled_ms)
         ]
+        if is_large:
+            spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
         now_ms = moment.now_ms  # a reset ages only while its run is spent
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
@@ -120,6 +141,30 @@ class Resetting:
 def is_old(reset: Reset, settled_ms: int) -> bool:
     """Whether a reset may be forgotten if its run is spent."""
     return reset.at_ms + KEPT_MS <= settled_ms
+
+
+def _names_of(runs: Iterable[RunId]) -> list[bytes]:
+    """Those of the members that have these runs."""
+    return sorted({path[0] for path, *_ in runs if path})
+
+
+def _part(root: Node, names: Iterable[bytes]) -> Node:
+    """All of a small key, or these members of a large one."""
+    if type(children := root.children) is not ChunkedMembers:
+        return root
+    return Node(root.entries, {name: children[name] for name in names if name in children})
+
+
+def _changed_names(before: Content, left: Sequence[Content]) -> list[bytes]:
+    """The first members of a large collection that an update may have changed or removed."""
+    old = before.root.children
+    assert type(old) is ChunkedMembers
+    same = (
+        one for one in left if (one.kind, one.created_at_ms) == (old.kind, before.created_at_ms)
+    )
+    new = [one.root.children for one in same if type(one.root.children) is ChunkedMembers]
+    keys = keys_that_differ(old, new) if new else old.trie_keys()
+    return [old.name_in(key) for key in islice(keys, LARGE_SPENT_MAX)]
 
 
 def _is_complete(
@@ -158,7 +203,18 @@ def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
             return None
         return _moved(run, own.get(name), reset)
 
-    lives = [replace(life, root=_mapped(life.root, (), rest)) for life in version.lives]
+    def rebased_root(root: Node) -> Node:
+        if type(root.children) is not ChunkedMembers:
+            return _mapped(root, (), rest)
+        if is_outline(root):
+            return root
+        children, part = root.children.copy(), _part(root, _names_of(newest))
+        for name in part.children:
+            del children[name]
+        children.update(_mapped(part, (), rest).children)
+        return Node(root.entries, children)
+
+    lives = [replace(life, root=rebased_root(life.root)) for life in version.lives]
     return version._replace(lives=lives, resets=[*own.values()])
 
 

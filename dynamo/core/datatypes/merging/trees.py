@@ -5,11 +5,23 @@ This is the observed-remove rule (Bieniusa et al., "An optimized conflict-free r
 knows nothing of time; `lives.py` says which trees are joined.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from typing import NamedTuple, TypeGuard
 
 from dynamo.core.datatypes import hyperloglog
-from dynamo.core.datatypes.content import Claim, Entry, FloatRun, Naming, Node, Run, Sketch, Text
+from dynamo.core.datatypes.content import (
+    Claim,
+    Entry,
+    FloatRun,
+    Kind,
+    Naming,
+    Node,
+    Run,
+    Sketch,
+    Text,
+)
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.merging import large
 from dynamo.core.siblings import Context
 
 _NOTHING = Node()
@@ -22,7 +34,8 @@ class Joined(NamedTuple):
 
     Attributes:
         root: may share nodes with them.
-        holders: those of them that have an entry which survives.
+        holders: those of them that have an entry which survives. Only level 2 uses them, which
+            has no large collections.
     """
 
     root: Node
@@ -32,17 +45,25 @@ class Joined(NamedTuple):
 class Trees:
     """All trees of a key's siblings. A tree is named by its place in the lists."""
 
-    def __init__(self, seen: Sequence[Context], owners: Sequence[int], roots: list[Node]) -> None:
+    def __init__(
+        self,
+        seen: Sequence[Context],
+        owners: Sequence[int],
+        roots: list[Node],
+        kinds: Sequence[Kind | None],
+    ) -> None:
         """Join nothing yet.
 
         Args:
             seen: for each sibling, the dots that its writer had seen.
             owners: for each tree, the sibling that has it.
             roots: for each tree, its root.
+            kinds: for each tree, its kind; None for one of resets.
         """
         self._seen = seen
         self._owners = owners
         self._roots = roots
+        self._kinds = kinds
 
     def survives(self, entry: Entry | Naming, holders: Collection[int]) -> bool:
         """Whether no sibling has removed an entry that these trees have."""
@@ -82,7 +103,27 @@ class Trees:
             survivors = _without_outranked_texts(self._survivors(nodes, chosen))
             return Node(tuple(entry for entry, trees in survivors if is_shown(trees)), children)
 
-        return Joined(joined(dict(enumerate(self._roots))), holders)
+        roots = dict(enumerate(self._roots))
+        if not any(map(is_chunked, self._roots)):
+            return Joined(joined(roots), holders)
+        entries = joined({tree: Node(root.entries) for tree, root in roots.items()}).entries
+        # An entry never passes from one kind to another.
+        kinds = self._kinds[chosen[0]], None
+        roots = {tree: root for tree, root in roots.items() if self._kinds[tree] in kinds}
+        if not any(map(is_chunked, roots.values())):
+            return Joined(Node(entries, joined(roots).children), holders)
+        children = large.joined_children(self._rule(), roots, chosen, joined, is_of_all=is_of_all)
+        return Joined(Node(entries, children), holders)
+
+    def _rule(self) -> Hashable:
+        """All that decides the join of a member. A dot that only one sibling has seen does not."""
+        known = []
+        for at, seen in enumerate(self._seen):
+            others = [*self._seen[:at], *self._seen[at + 1 :]]
+            for actor, counter in sorted(seen.items()):
+                if highest := max((other.get(actor, 0) for other in others), default=0):
+                    known.append((at, actor, min(counter, highest)))
+        return len(self._seen), tuple(self._owners), tuple(known)
 
     def _survivors(
         self, nodes: dict[int, Node], chosen: Sequence[int]
@@ -114,9 +155,12 @@ def overlaid(one: Node, other: Node) -> Node:
     """Two joined trees in one. Of several texts, the one that is shown comes first."""
     entries = dict.fromkeys((*one.entries, *other.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
-    children = one.children | other.children
-    for name in one.children.keys() & other.children.keys():
-        children[name] = overlaid(one.children[name], other.children[name])
+    if is_chunked(one) or is_chunked(other):
+        children = large.overlaid_children(one, other, overlaid)
+    else:
+        children = {**one.children, **other.children}
+        for name in one.children.keys() & other.children.keys():
+            children[name] = overlaid(one.children[name], other.children[name])
     return Node((*texts, *(entry for entry in entries if not isinstance(entry, Text))), children)
 
 
@@ -128,6 +172,8 @@ def without(node: Node, other: Node) -> Node:
         for entry in node.entries
         if (copy := theirs.get(_name(entry))) is None or _latest([copy, entry]) != copy
     )
+    if is_chunked(node) or is_chunked(other):
+        return Node(tuple(entries), large.reduced_children(node, other, without, drops_equal=True))
     children = dict(node.children)
     for name in node.children.keys() & other.children.keys():
         child, same = children[name], other.children[name]
@@ -167,6 +213,13 @@ def without_hidden(root: Node, own: dict[_Path, Text], others: Iterable[dict[_Pa
         return Node(entries, {name: child for name, child in children.items() if child.exists})
 
     return rest(root, ()) if best else root
+
+
+def without_hidden_by(node: Node, other: Node) -> Node:
+    """`without_hidden` for one other tree. Either may be a large collection."""
+    if is_chunked(node) or is_chunked(other):
+        return Node(node.entries, large.reduced_children(node, other, without_hidden_by))
+    return without_hidden(node, shown_texts(node), [shown_texts(other)])
 
 
 def has_removed(seen: Context, entry: Entry | Naming) -> bool:

@@ -1,5 +1,6 @@
 """A trie of chunks behaves as a sorted dictionary, and its shape follows from its items."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -35,6 +36,7 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
         assert is_reached == (chunk_id in forest.made_under([root.id]))
 
 
+@pytest.mark.slow
 def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
     forest, items = Forest(ChunksInMemory(), 20), {b"a" * length: b"" for length in range(1100)}
     assert dict(trie.items_from(forest, edited(forest, None, items))) == items

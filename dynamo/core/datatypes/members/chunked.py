@@ -1,0 +1,242 @@
+"""The children of a large collection's root, kept in two tries of chunks.
+
+    trie      kind          key                                          value
+    members   most          6 bytes of the name's hash, and the name     the `Node`
+              list          the name                                     the `Node`
+    index     sorted set    the score in 8 bytes that sort, and the name
+              hash          the dot of a pending claim, and the name
+                            `_CONTESTED` and the name, if it has several
+
+The hash keeps the trie balanced, and makes the cursor of a scan a number. The index follows from
+the members, so it is never joined.
+"""
+
+import math
+import struct
+from collections.abc import Iterator, Mapping, MutableMapping
+from hashlib import blake2b
+from itertools import takewhile
+from typing import Final
+
+import msgspec
+
+from dynamo.core.chunks import trie
+from dynamo.core.chunks.edits import edited
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.datatypes.content import Children, Claim, Kind, Node
+from dynamo.core.ids import Actor
+from dynamo.errors import BadRequest, ChunksMissing, CodecError
+
+HASHED_KINDS: Final = frozenset({Kind.HASH, Kind.SET, Kind.GSET, Kind.MAP, Kind.ZSET})
+HASH_BYTES: Final = 6
+"""A cursor is then exact as a double, which is all that Lua and JavaScript have."""
+
+SCORE_BYTES: Final = 8
+NAMED_MAX: Final = 30_000
+
+_CLAIMED, _CONTESTED = b"\0", b"\1"
+_DOUBLE: Final = struct.Struct(">d")
+_SIGN, _ALL_BITS = 2**63, 2**64 - 1
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(Node).decode
+
+
+class ChunkedMembers(MutableMapping[bytes, Node]):
+    """Stands where a small collection has a `dict`. All but iteration takes logarithmic time.
+
+    A node that was looked up may be changed in place, until `tries` is used.
+
+    Without a forest it is an *outline*, which knows its length. Its members raise `ChunksMissing`.
+
+    Attributes:
+        grown: the largest member that has grown, encoded.
+    """
+
+    grown = b""
+
+    def __init__(self, kind: Kind, tries: Tries, forest: Forest | None = None) -> None:
+        self.kind = kind
+        self._tries = tries
+        self._forest = forest
+        self._count = trie.count_of(tries.members)
+        self._open: dict[bytes, Node | None] = {}
+        self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}  # key and value of the open ones
+
+    @property
+    def is_outline(self) -> bool:
+        """Whether its chunks are out of reach."""
+        return self._forest is None
+
+    @property
+    def forest(self) -> Forest:
+        """Has its chunks."""
+        if self._forest is None:
+            raise ChunksMissing
+        return self._forest
+
+    @property
+    def tries(self) -> Tries:
+        """The roots, with all changes so far."""
+        if self._open:
+            self._flush()
+        return self._tries
+
+    def copy(self) -> "ChunkedMembers":
+        """One that changes by itself. They share all chunks."""
+        return ChunkedMembers(self.kind, self.tries, self._forest)
+
+    def fill(self, children: Children) -> None:
+        """Give an empty collection its members."""
+        self._open, self._count = dict(children), len(children)
+        self._stored = {name: (self.key_of(name), None) for name in children}
+        self._flush()
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, bytes) and self._opened(name) is not None
+
+    def __getitem__(self, name: bytes) -> Node:
+        if (node := self._opened(name)) is None:
+            raise KeyError(name)
+        return node
+
+    def __setitem__(self, name: bytes, node: Node) -> None:
+        self._count += self._opened(name) is None
+        self._open[name] = node
+
+    def __delitem__(self, name: bytes) -> None:
+        if self._opened(name) is None:
+            raise KeyError(name)
+        self._open[name] = None
+        self._count -= 1
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(self.name_in, self.trie_keys())
+
+    def key_of(self, name: bytes) -> bytes:
+        """The key of a member in its trie."""
+        if self.kind not in HASHED_KINDS:
+            return name
+        return blake2b(name, digest_size=HASH_BYTES).digest() + name
+
+    def name_in(self, key: bytes) -> bytes:
+        """The inverse of `key_of`."""
+        return key[HASH_BYTES:] if self.kind in HASHED_KINDS else key
+
+    def trie_keys(self, rank: int = 0) -> Iterator[bytes]:
+        """The keys of the members, without the first `rank`."""
+        return (key for key, _ in trie.items_from(self.forest, self.tries.members, rank))
+
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+        """Names and copies of the members in the order of their keys, without the first `rank`."""
+        for key, value in trie.items_from(self.forest, self.tries.members, rank):
+            yield self.name_in(key), decode_member(value)
+
+    def indexed(self, prefix: bytes) -> list[bytes]:
+        """The names that follow this prefix in the index."""
+        forest, index = self.forest, self.tries.index
+        items = trie.items_from(forest, index, trie.count_below(forest, index, prefix))
+        found = takewhile(lambda item: item[0].startswith(prefix), items)
+        return [key[len(prefix) :] for key, _ in found]
+
+    def _opened(self, name: bytes) -> Node | None:
+        if name not in self._open:
+            if len(self._open) >= NAMED_MAX:
+                raise BadRequest(
+                    f"one request names at most {NAMED_MAX} members of a large key; send several"
+                )
+            value = trie.value_at(self.forest, self._tries.members, key := self.key_of(name))
+            self._open[name] = None if value is None else decode_member(value)
+            self._stored[name] = key, value
+        return self._open[name]
+
+    def _flush(self) -> None:
+        members: dict[bytes, bytes | None] = {}
+        index: dict[bytes, bytes | None] = {}
+        for name, node in self._open.items():
+            key, old = self._stored[name]
+            if (new := None if node is None else _encode(node)) != old:
+                members[key] = new
+                if new and len(new) > max(len(old or b""), len(self.grown)):
+                    self.grown = new
+                before = self._index_keys(name, decode_member(old)) if old else []
+                after = self._index_keys(name, node) if node else []
+                if before != after:
+                    index |= dict.fromkeys(before) | dict.fromkeys(after, b"")
+        forest, tries = self.forest, self._tries
+        self._tries = Tries(
+            edited(forest, tries.members, members), edited(forest, tries.index, index), tries.origin
+        )
+        self._open, self._stored = {}, {}
+
+    def _index_keys(self, name: bytes, node: Node) -> list[bytes]:
+        if self.kind is Kind.ZSET:
+            return [sortable(node.score) + name]
+        pending = [one for one in node.entries if type(one) is Claim and not one.is_confirmed]
+        keys = [_claim_prefix(one.actor, one.counter) + name for one in pending]
+        return [*keys, _CONTESTED + name] if len(keys) > 1 else keys
+
+
+def in_chunks(children: Children, kind: Kind, forest: Forest) -> ChunkedMembers:
+    """A copy of any children."""
+    if type(children) is ChunkedMembers:
+        return children.copy()
+    members = ChunkedMembers(kind, Tries(origin=first_dot(Node((), children))), forest)
+    members.fill(children)
+    return members
+
+
+def is_chunked(root: Node) -> bool:
+    """Whether the children of a node are in chunks."""
+    return type(root.children) is ChunkedMembers
+
+
+def is_outline(root: Node) -> bool:
+    """Whether the children of a node are in chunks that are out of reach."""
+    return type(root.children) is ChunkedMembers and root.children.is_outline
+
+
+def first_dot(root: Node) -> tuple[Actor, int] | None:
+    """That of the first entry. A large collection keeps the one that it had when it was chunked."""
+    if type(root.children) is ChunkedMembers:
+        return root.children.tries.origin
+    return min(root.dots, key=lambda dot: dot[::-1], default=None)
+
+
+def maybe_claimed(root: Node, dot: tuple[Actor, int] | None = None) -> Mapping[bytes, Node]:
+    """At least the children with a pending claim of this dot; without one, those with several."""
+    if type(members := root.children) is not ChunkedMembers:
+        return members
+    prefix = _claim_prefix(*dot) if dot else _CONTESTED
+    names = [] if members.kind is Kind.ZSET else members.indexed(prefix)
+    return {name: members[name] for name in names if name in members}
+
+
+def decode_member(value: bytes) -> Node:
+    """The node in a leaf. It raises only `CodecError`."""
+    try:
+        return _decode(value)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise CodecError(f"not a member of a collection: {error}") from error
+
+
+def sortable(score: float) -> bytes:
+    """Bytes that sort as the scores do; the same for 0 and -0."""
+    bits = int.from_bytes(_DOUBLE.pack(score + 0.0))
+    return (bits ^ (_ALL_BITS if bits & _SIGN else _SIGN)).to_bytes(SCORE_BYTES)
+
+
+def score_in(key: bytes) -> float:
+    """The score with which a key of the index begins. It raises only `CodecError`."""
+    bits = int.from_bytes(key[:SCORE_BYTES])
+    score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[0]
+    if math.isnan(score):
+        raise CodecError("the index of a sorted set has a score that is no number")
+    return score
+
+
+def _claim_prefix(actor: Actor, counter: int) -> bytes:
+    return _CLAIMED + _encode((actor, counter))

@@ -1,0 +1,30 @@
+"""Chooses whether a collection is stored in its value or in chunks."""
+
+from typing import Final
+
+from dynamo.core.chunks.forest import Forest
+from dynamo.core.datatypes.content import Content, Kind
+from dynamo.core.datatypes.members.chunked import HASHED_KINDS, ChunkedMembers, in_chunks
+from dynamo.core.datatypes.versions import pack
+
+CHUNKED_KINDS: Final = HASHED_KINDS | {Kind.LIST}
+
+CHUNKED_MEMBERS_MAX: Final = 10_000_000
+
+
+def choose_form(life: Content, forest: Forest) -> None:
+    """Chunk a life above the size of two leaves, and take it back into its value at that of one.
+
+    The gap keeps a key from changing its form with every update.
+    """
+    children = life.root.children
+    if type(children) is ChunkedMembers:
+        root = children.tries.members
+        if root is None or root.size_bytes <= forest.leaf_bytes:
+            life.root.children = dict(children.members_from(0))
+    elif (
+        life.kind in CHUNKED_KINDS
+        and not forest.refusal
+        and len(pack(children)) > 2 * forest.leaf_bytes
+    ):
+        life.root.children = in_chunks(children, life.kind, forest)

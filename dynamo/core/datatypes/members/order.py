@@ -1,0 +1,182 @@
+"""The members of a collection by rank, whether they are in its value or in chunks.
+
+A sorted set is in the order of its scores, and then of its names. Any other kind is in the order of
+its names; but a large hash, set or map is in that of their hashes.
+"""
+
+import math
+from abc import ABC, abstractmethod
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain, islice
+from typing import Final
+
+from dynamo.core.chunks import trie
+from dynamo.core.datatypes.content import Children, Kind, Node, Score
+from dynamo.core.datatypes.members.chunked import (
+    HASH_BYTES,
+    HASHED_KINDS,
+    SCORE_BYTES,
+    ChunkedMembers,
+    score_in,
+    sortable,
+)
+from dynamo.core.datatypes.members.queries import MemberSpan, Ranks, Scores
+from dynamo.core.datatypes.members.rewriting import Rewrite, rewritten
+from dynamo.core.ids import Actor
+
+PAGE_MEMBERS_MAX: Final = 1000
+PAGE_BYTES: Final = 2**20
+"""Of a scan's page, by the average size of a member."""
+
+_NOBODY: Final = Actor(b"")
+
+
+class MemberOrder(ABC):
+    """Is valid until the members change."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+
+    def __len__(self) -> int:
+        return self._count
+
+    @abstractmethod
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+        """The names and members in order, without the first `rank`. They must not be changed."""
+
+    @abstractmethod
+    def rank(self, name: bytes) -> int:
+        """That of a member which exists."""
+
+    @abstractmethod
+    def below_score(self, score: float) -> int:
+        """How many members of a sorted set have a lower score."""
+
+    @abstractmethod
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+        """The next cursor and the members of a scan's page."""
+
+    def names(self, first: int, stop: int) -> list[bytes]:
+        """Those from one rank to before another."""
+        return [name for name, _ in islice(self.members_from(first), max(stop - first, 0))]
+
+    def below_name(self, name: bytes | None) -> int:
+        """How many members have a lower name, if that is their order. None is above all."""
+        if name is None:
+            return len(self)
+        return bisect_left(range(len(self)), [name], key=lambda at: self.names(at, at + 1))
+
+    def ranks(self, span: MemberSpan) -> range:
+        """Those of the members in a span."""
+        if isinstance(span, Ranks):
+            return span.among(len(self))
+        if isinstance(span, Scores):
+            first = self.below_score(span.low) if span.has_low else self._up_to(span.low)
+            stop = self._up_to(span.high) if span.has_high else self.below_score(span.high)
+            return range(first, stop)
+        return range(self.below_name(span.first), self.below_name(span.stop))
+
+    def _up_to(self, score: float) -> int:
+        return len(self) if score == math.inf else self.below_score(math.nextafter(score, math.inf))
+
+
+class PlainOrder(MemberOrder):
+    """Sorts all members."""
+
+    def __init__(self, root: Node, kind: Kind) -> None:
+        super().__init__(len(root.children))
+        self._children = root.children
+        self._ranking = root.ranking if kind is Kind.ZSET else []
+        self._names = [name for _, name in self._ranking] or sorted(root.children)
+
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+        names, children = self._names, self._children
+        return ((names[at], children[names[at]]) for at in range(rank, len(names)))
+
+    def rank(self, name: bytes) -> int:
+        return self._names.index(name)
+
+    def below_score(self, score: float) -> int:
+        return bisect_left(self._ranking, (score, b""))
+
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+        """One page has everything, as for a small key of Redis."""
+        del cursor, count
+        return 0, list(self.members_from(0))
+
+
+class ChunkedOrder(MemberOrder):
+    """Finds a rank by the counts in the references."""
+
+    def __init__(self, members: ChunkedMembers) -> None:
+        super().__init__(len(members))
+        self._members, self._forest = members.copy(), members.forest
+        self._is_scored = members.kind is Kind.ZSET
+        self._trie = members.tries.index if self._is_scored else members.tries.members
+
+    def members_from(self, rank: int) -> Iterator[tuple[bytes, Node]]:
+        if not self._is_scored:
+            return self._members.members_from(rank)
+        return (
+            (key[SCORE_BYTES:], Node((Score(_NOBODY, 0, score_in(key)),)))
+            for key, _ in trie.items_from(self._forest, self._trie, rank)
+        )
+
+    def rank(self, name: bytes) -> int:
+        return trie.count_below(self._forest, self._trie, self._key(name, self._members[name]))
+
+    def below_score(self, score: float) -> int:
+        return trie.count_below(self._forest, self._trie, sortable(score))
+
+    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, Node]]]:
+        """A cursor is the hash of the next name. That of a list is its rank."""
+        members, root = self._members, self._members.tries.members
+        if root is None or cursor >= 256**HASH_BYTES:
+            return 0, []
+        count = min(count, PAGE_MEMBERS_MAX, PAGE_BYTES * root.count // root.size_bytes + 1)
+        first, stop = cursor, cursor + count
+        following = stop
+        if members.kind in HASHED_KINDS:
+            first = trie.count_below(self._forest, root, cursor.to_bytes(HASH_BYTES))
+            last = next(members.trie_keys(first + count - 1), b"\xff" * HASH_BYTES)
+            following, stop = int.from_bytes(last[:HASH_BYTES]) + 1, len(self)
+            if following < 256**HASH_BYTES:
+                stop = trie.count_below(self._forest, root, following.to_bytes(HASH_BYTES))
+        found = list(islice(members.members_from(first), max(stop - first, 0)))
+        return following if stop < len(self) else 0, found
+
+    def without(self, ranks: range) -> Children:
+        """The members beside some that exist. Raises `Unfinished`."""
+        # A sliding window is a little longer when its request is repeated. That finds the work on
+        # a round number of members done, and has at most a quarter left.
+        rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
+        if not rest or 2 * len(ranks) > len(self):
+            return self._without(ranks)
+        return ChunkedOrder(self._without(ranks[:-rest])).without(ranks[:rest])
+
+    def _without(self, ranks: range) -> ChunkedMembers:
+        members = self._members
+        low, high = (self._key(*next(self.members_from(ranks[end]))) for end in (0, -1))
+
+        def rule(name: bytes, nodes: list[Node | None]) -> Node | None:
+            (node,) = nodes
+            return None if node is None or low <= self._key(name, node) <= high else node
+
+        def keys(first: int, stop: int) -> Iterator[bytes]:
+            some = islice(self.members_from(first), stop - first)
+            return (members.key_of(name) for name, _ in some)
+
+        removed = keys(ranks.start, ranks.stop)
+        kept = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
+        return rewritten(Rewrite(("span", low, high), rule, [members], members, removed, kept))
+
+    def _key(self, name: bytes, node: Node) -> bytes:
+        return sortable(node.score) + name if self._is_scored else self._members.key_of(name)
+
+
+def order_of(root: Node, kind: Kind) -> MemberOrder:
+    """The order of a collection's members."""
+    if type(root.children) is ChunkedMembers:
+        return ChunkedOrder(root.children)
+    return PlainOrder(root, kind)

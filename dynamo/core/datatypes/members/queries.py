@@ -1,0 +1,126 @@
+"""What a read asks of a collection. A query is data, so it can go to a node that has the chunks.
+
+`selecting.py` answers them.
+"""
+
+from typing import Annotated, Final, TypeAlias
+
+from msgspec import Meta, Struct
+
+from dynamo.core.datatypes.content import Kind, Node
+
+SELECTED_MAX: Final = 10_000
+"""The members of a large collection in one answer."""
+
+SELECTED_BYTES_MAX: Final = 64 * 2**20
+
+TOO_MANY: Final = (
+    f"an answer has at most {SELECTED_MAX} members and {SELECTED_BYTES_MAX >> 20} MiB of a key"
+)
+
+_Count: TypeAlias = Annotated[int, Meta(ge=0)]
+
+
+class Ranks(Struct, frozen=True, array_like=True, tag=True):
+    """The places from `first` to `last`, with both. The lowest is 0, and the highest also -1."""
+
+    first: int
+    last: int
+
+    def among(self, count: int) -> range:
+        """Those that exist among so many members."""
+        return range(count)[self.first : self.last + 1 or None]
+
+
+class Scores(Struct, frozen=True, array_like=True, tag=True):
+    """The scores between two ends."""
+
+    low: float
+    high: float
+    has_low: bool = True
+    has_high: bool = True
+
+
+class NameSpan(Struct, frozen=True, array_like=True, tag=True):
+    """The names from `first` to before `stop`. None comes after all names."""
+
+    first: bytes | None
+    stop: bytes | None
+
+
+MemberSpan: TypeAlias = Ranks | Scores | NameSpan
+
+
+class _MemberQuery(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """`kind` is the kind that the key must have; None for any."""
+
+    kind: Kind | None
+
+
+class ByName(_MemberQuery, frozen=True):
+    """Those of these members that exist."""
+
+    names: tuple[bytes, ...]
+
+
+class InRange(_MemberQuery, frozen=True):
+    """The members in a span, in order. Number: how many the span has.
+
+    Attributes:
+        is_reversed: the highest comes first, and has the rank 0.
+        offset: so many are left out.
+        count: at most so many are selected; None for all.
+    """
+
+    span: MemberSpan = Ranks(0, -1)
+    is_reversed: bool = False
+    offset: _Count = 0
+    count: _Count | None = None
+
+
+class RankOf(_MemberQuery, frozen=True):
+    """Number: the rank of a member; -1 if it is missing."""
+
+    name: bytes
+
+
+class FromCursor(_MemberQuery, frozen=True):
+    """A page of about `count` members. Number: the next cursor; 0 after the last page.
+
+    A member that exists during a whole scan is in one of its pages, whichever nodes answer.
+    """
+
+    cursor: _Count
+    count: Annotated[int, Meta(ge=1)]
+
+
+class AtRandom(_MemberQuery, frozen=True):
+    """So many members, as drawn by a seed. They are distinct unless it `repeats`."""
+
+    count: _Count
+    repeats: bool
+    seed: int
+
+
+MemberQuery: TypeAlias = ByName | InRange | RankOf | FromCursor | AtRandom
+
+
+class Selected(Struct, array_like=True, gc=False):
+    """The answer to a query.
+
+    Attributes:
+        size: how many members the key has.
+        number: see each query.
+        members: with their names. Those of a sorted set may have nothing but their scores.
+        is_too_large: it would pass `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no members.
+    """
+
+    size: int = 0
+    number: int = 0
+    members: list[tuple[bytes, Node]] = []
+    is_too_large: bool = False
+
+    @property
+    def names(self) -> list[bytes]:
+        """Those of the members."""
+        return [name for name, _ in self.members]

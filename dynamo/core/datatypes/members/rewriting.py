@@ -1,0 +1,135 @@
+"""Makes one large collection from others, member by member: all work that may be long.
+
+A rule gives each member of the result from the members of that name in the inputs. So:
+
+1. The result can begin as a copy of one input, and only members that may change are visited. If a
+   sample shows that few are left, as after a concurrent DEL, it begins empty instead.
+2. The work can pause after any member (`core/chunks/forest.py`).
+3. If the inputs have changed when the request is repeated, only the changed members are visited
+   again. So a join ends, although another region goes on writing.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Final, NamedTuple, TypeAlias
+
+from dynamo.core.chunks import trie
+from dynamo.core.chunks.forest import Progress
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.datatypes.content import Node
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
+
+BATCH_MEMBERS: Final = 16
+"""So many changes share the chunks above them, and take about a slice together."""
+
+_SAMPLES: Final = 8
+_MEMBER_STEPS: Final = 15
+
+MemberRule: TypeAlias = Callable[[bytes, list[Node | None]], Node | None]
+"""From a name, and a copy of that member in each input. A node that does not exist is left out."""
+
+
+class Rewrite(NamedTuple):
+    """How to make a collection.
+
+    Attributes:
+        name: equal names mean equal rules.
+        rule: for each member.
+        inputs: nobody changes them.
+        base: one of them.
+        changed: at least the keys in which the result differs from `base`.
+        kept: at least the keys of the result.
+    """
+
+    name: Hashable
+    rule: MemberRule
+    inputs: Sequence[ChunkedMembers]
+    base: ChunkedMembers
+    changed: Iterable[bytes]
+    kept: Iterable[bytes]
+
+
+def rewritten(rewrite: Rewrite) -> ChunkedMembers:
+    """The result. Raises `Unfinished`, and what `Forest.load` raises."""
+    forest, kind = rewrite.base.forest, rewrite.base.kind
+    inputs, key = [one.tries for one in rewrite.inputs], forest.progress_key((rewrite.name, kind))
+    earlier, member_at = forest.progress.get(key), _member_finder(rewrite)
+    keys: Iterable[bytes]
+    if earlier is not None and earlier.is_done:
+        pairs = zip(earlier.inputs, inputs, strict=True)
+        keys = chain(*(trie.differing_keys(forest, old.members, new.members) for old, new in pairs))
+        progress = Progress(inputs, earlier.result, earlier.inputs, earlier.pauses)
+    else:
+        start, keys = _start(rewrite, member_at)
+        progress = Progress(inputs, start)
+    forest.progress[key] = progress
+    result = ChunkedMembers(kind, progress.result, forest)
+    forest.run(_visit(keys, member_at, result, progress), progress)
+    return result
+
+
+def as_inputs(roots: Sequence[Node]) -> list[ChunkedMembers]:
+    """The children of roots of one kind, of which at least one is chunked."""
+    first = next(root.children for root in roots if type(root.children) is ChunkedMembers)
+    return [in_chunks(root.children, first.kind, first.forest) for root in roots]
+
+
+def keys_that_differ(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+    """The keys in which any of the others differs from the one."""
+    for other in others:
+        yield from trie.differing_keys(one.forest, one.tries.members, other.tries.members)
+
+
+def keys_in_common(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+    """At least the keys that any of the others shares with the one."""
+    for other in others:
+        yield from min(one, other, key=len).trie_keys()
+
+
+def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+    """The keys of the one and of the others."""
+    for members in (one, *others):
+        yield from members.trie_keys()
+
+
+def _member_finder(rewrite: Rewrite) -> Callable[[bytes], Node | None]:
+    base = rewrite.base
+    cursors = [trie.TrieCursor(base.forest, one.tries.members) for one in rewrite.inputs]
+
+    def member_at(key: bytes) -> Node | None:
+        base.forest.steps += _MEMBER_STEPS
+        nodes = [decode_member(value) if (value := one.value_at(key)) else None for one in cursors]
+        node = rewrite.rule(base.name_in(key), nodes)
+        return node if node is not None and node.exists else None
+
+    return member_at
+
+
+def _start(
+    rewrite: Rewrite, member_at: Callable[[bytes], Node | None]
+) -> tuple[Tries, Iterable[bytes]]:
+    """What the result begins as, and the keys to visit."""
+    base, changed = rewrite.base, iter(rewrite.changed)
+    if len(first := list(islice(changed, BATCH_MEMBERS))) == BATCH_MEMBERS:
+        ranks = (len(base) * at // _SAMPLES for at in range(_SAMPLES))
+        sample = [member_at(key) for rank in ranks for key in islice(base.trie_keys(rank), 1)]
+        if 2 * sample.count(None) > len(sample):
+            return Tries(origin=base.tries.origin), rewrite.kept
+    return base.tries, chain(first, changed)
+
+
+def _visit(
+    keys: Iterable[bytes],
+    member_at: Callable[[bytes], Node | None],
+    result: ChunkedMembers,
+    progress: Progress,
+) -> Iterator[None]:
+    for count, key in enumerate(keys, 1):
+        if (node := member_at(key)) is not None:
+            result[result.name_in(key)] = node
+        elif result:
+            result.pop(result.name_in(key), None)
+        if count % BATCH_MEMBERS == 0:
+            progress.result = result.tries
+            yield
+    progress.result, progress.is_done = result.tries, True

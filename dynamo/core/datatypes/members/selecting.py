@@ -1,0 +1,134 @@
+"""Answers the queries on a collection, all at once or in slices."""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+import mmh3
+
+from dynamo.core.datatypes.content import Kind, Node
+from dynamo.core.datatypes.members.chunked import ChunkedMembers
+from dynamo.core.datatypes.members.order import order_of
+from dynamo.core.datatypes.members.queries import (
+    SELECTED_BYTES_MAX,
+    SELECTED_MAX,
+    AtRandom,
+    ByName,
+    FromCursor,
+    InRange,
+    MemberQuery,
+    RankOf,
+    Ranks,
+    Selected,
+)
+from dynamo.core.datatypes.versions import pack
+
+_MEMBER_STEPS: Final = 4
+_BYTES_PER_STEP: Final = 256
+
+
+def select(root: Node, kind: Kind, query: MemberQuery) -> Selected:
+    """The whole answer. Raises what `Forest.load` raises."""
+    children = root.children
+    if type(children) is dict and type(query) is ByName:  # most reads
+        found = [(name, children[name]) for name in query.names if name in children]
+        return Selected(len(children), 0, found)
+    selector = Selector(root, kind, query)
+    selector.advance()
+    return selector.selected
+
+
+class Selector:
+    """One query at work. After `ChunksMissing` it can go on where it was.
+
+    Attributes:
+        selected: the answer, once `advance` has returned True.
+        size_bytes: of the members of a large collection so far.
+    """
+
+    def __init__(self, root: Node, kind: Kind, query: MemberQuery) -> None:
+        self.selected = Selected(len(root.children))
+        self.size_bytes = 0
+        self._root = root
+        self._kind = kind
+        self._query = query
+        self._taken = 0
+        self._drawn: list[int] = []
+
+    def advance(self, *, pauses: bool = False) -> bool:
+        """Select members; if it `pauses`, for the rest of a slice. Returns whether it has all."""
+        selected, children = self.selected, self._root.children
+        if type(children) is not ChunkedMembers:
+            rest = self._rest()
+            selected.members += filter(None, rest)
+        else:
+            for member in self._rest():
+                forest = children.forest
+                if pauses and forest.is_slice_over:
+                    return False
+                self._taken += 1
+                if member is not None:
+                    selected.members.append(member)
+                    self.size_bytes += (size_bytes := len(pack(member)))
+                    forest.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
+                if self.size_bytes > SELECTED_BYTES_MAX and self._taken > 1:
+                    selected.members, selected.is_too_large = [], True
+                    break
+        if type(self._query) is InRange and self._query.is_reversed:
+            selected.members.reverse()
+        return True
+
+    def _rest(self) -> Iterable[tuple[bytes, Node] | None]:
+        """Sets the number, and gives the members not taken yet; None for one that is missing."""
+        root, selected, query = self._root, self.selected, self._query
+        match query:
+            case InRange():
+                return self._in_range(query)
+            case ByName():
+                names = islice(query.names, self._taken, None)
+                return ((n, root.children[n]) if n in root.children else None for n in names)
+            case RankOf(_, name):
+                is_member = name in root.children
+                selected.number = order_of(root, self._kind).rank(name) if is_member else -1
+            case FromCursor(_, cursor, count):
+                selected.number, selected.members = order_of(root, self._kind).page(cursor, count)
+                if type(root.children) is ChunkedMembers:
+                    self.size_bytes = len(pack(selected))
+                    root.children.forest.steps += _MEMBER_STEPS * len(selected.members)
+            case AtRandom() if root.children:
+                return self._at_random(query)
+        return ()
+
+    def _in_range(self, query: InRange) -> Iterable[tuple[bytes, Node]]:
+        order = order_of(self._root, self._kind)
+        ranks = order.ranks(query.span)
+        if query.is_reversed and type(query.span) is Ranks:
+            ranks = range(len(order) - ranks.stop, len(order) - ranks.start)
+        self.selected.number, step = len(ranks), -1 if query.is_reversed else 1
+        ranks = ranks[::step][query.offset :][: query.count][::step]
+        if len(ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
+            self.selected.is_too_large = True
+            return ()
+        ranks = ranks[self._taken :]
+        return islice(order.members_from(ranks.start), len(ranks)) if ranks else ()
+
+    def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, Node]]:
+        order = order_of(self._root, self._kind)
+        count = query.count if query.repeats else min(query.count, len(order))
+        if count > SELECTED_MAX:
+            self.selected.is_too_large = True
+            return
+        self._drawn = self._drawn or list(islice(_draws(query, len(order)), count))
+        for rank in self._drawn[self._taken :]:
+            yield from islice(order.members_from(rank), 1)
+
+
+def _draws(query: AtRandom, size: int) -> Iterator[int]:
+    """Ranks. Distinct ones come from a Fisher-Yates shuffle that stores only what it has moved."""
+    moved: dict[int, int] = {}
+    for at in range(query.count):
+        drawn = mmh3.hash128(b"%d %d" % (query.seed, at)) % size
+        yield moved.get(drawn, drawn)
+        if not query.repeats:
+            size -= 1
+            moved[drawn] = moved.get(size, size)

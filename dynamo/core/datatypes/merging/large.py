@@ -1,0 +1,125 @@
+"""Applies the rules of `trees.py` to large collections, and visits only members that may change.
+
+Each function takes roots of which one or more are chunked, and the rule for one member. Without the
+chunks it returns an outline that has members wherever the true result may have some. So nothing is
+taken for dead that is not.
+"""
+
+from collections.abc import Callable, Hashable, Sequence
+from itertools import chain, islice
+
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, Ref
+from dynamo.core.chunks.heads import Tries
+from dynamo.core.datatypes.content import Children, Kind, Node
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
+from dynamo.core.datatypes.members.rewriting import (
+    BATCH_MEMBERS,
+    Rewrite,
+    as_inputs,
+    keys_in_common,
+    keys_of_all,
+    keys_that_differ,
+    rewritten,
+)
+
+
+def joined_children(
+    name: Hashable,
+    roots: dict[int, Node],
+    chosen: Sequence[int],
+    join: Callable[[dict[int, Node]], Node],
+    *,
+    is_of_all: bool,
+) -> Children:
+    """The join of the chosen roots. `is_of_all` says that each sibling has one of them.
+
+    Only then does a subtree that they all share survive unread. A sibling that has none, such as a
+    tombstone, may have removed any member.
+    """
+    if any(map(is_outline, roots.values())):
+        return _outline([roots[tree] for tree in chosen])
+    inputs = dict(zip(roots, as_inputs([*roots.values()]), strict=True))
+    base, *own = sorted((inputs[tree] for tree in chosen), key=len, reverse=True)
+    others = [members for tree, members in inputs.items() if tree not in chosen]
+    changed = keys_of_all(base, own)
+    if is_of_all:
+        changed = chain(keys_that_differ(base, own), keys_in_common(base, others))
+
+    def rule(_: bytes, nodes: list[Node | None]) -> Node:
+        return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
+
+    name, kept = (name, tuple(roots), tuple(chosen)), keys_of_all(base, own)
+    return rewritten(Rewrite(name, rule, [*inputs.values()], base, changed, kept))
+
+
+def overlaid_children(one: Node, other: Node, overlay: Callable[[Node, Node], Node]) -> Children:
+    """The members of both roots. `overlay` is for those that both have."""
+    if is_outline(one) or is_outline(other):
+        return _outline([one, other])
+    small, base = sorted(inputs := as_inputs([one, other]), key=len)
+
+    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+        ours, theirs = nodes
+        return overlay(ours, theirs) if ours and theirs else ours or theirs
+
+    kept = keys_of_all(base, [small])
+    return rewritten(Rewrite(overlay, rule, inputs, base, small.trie_keys(), kept))
+
+
+def reduced_children(
+    one: Node, other: Node, rest: Callable[[Node, Node], Node], *, drops_equal: bool = False
+) -> Children:
+    """The members of one root. `rest` is for those that the other has too.
+
+    `drops_equal` says that it leaves nothing of two equal members.
+    """
+    if is_outline(one) or is_outline(other):
+        return _outline([one])
+    base, others = inputs = as_inputs([one, other])
+
+    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+        ours, theirs = nodes
+        return rest(ours, theirs) if ours and theirs else ours
+
+    is_alike = drops_equal and 2 * len(base) > len(others)
+    kept = keys_that_differ(base, [others]) if is_alike else base.trie_keys()
+    return rewritten(Rewrite(rest, rule, inputs, base, keys_in_common(base, [others]), kept))
+
+
+def mapped_children(
+    name: Hashable, members: ChunkedMembers, change: Callable[[Node], Node | None]
+) -> Children:
+    """Each member as `change` leaves it. Equal names mean equal changes."""
+    base = members.copy()
+
+    def rule(_: bytes, nodes: list[Node | None]) -> Node | None:
+        return nodes[0] and change(nodes[0])
+
+    return rewritten(Rewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys()))
+
+
+def share_an_entry(one: Node, other: Node) -> bool:
+    """Whether two roots, or their members of some name, have entries of the same update."""
+    if _shared(b"", [Node(one.entries), Node(other.entries)]):
+        return True
+    if is_outline(one) or is_outline(other):
+        return True  # which gives the later expiry
+    small, large = sorted(as_inputs([one, other]), key=len)
+    first = islice(small.members_from(0), BATCH_MEMBERS)
+    if any(_shared(name, [node, large.get(name)]) for name, node in first):
+        return True
+    keys = small.trie_keys
+    return bool(rewritten(Rewrite(_shared, _shared, [small, large], small, keys(), keys())))
+
+
+def _shared(_: bytes, nodes: list[Node | None]) -> Node | None:
+    ours, theirs = nodes
+    return ours if ours and theirs and not ours.dots.isdisjoint(theirs.dots) else None
+
+
+def _outline(roots: Sequence[Node]) -> Children:
+    """It raises for any member, so that no answer is made from a part of the siblings."""
+    count = max(len(root.children) for root in roots)
+    return (
+        ChunkedMembers(Kind.SET, Tries(Ref(bytes(CHUNK_ID_BYTES), count, count))) if count else {}
+    )
