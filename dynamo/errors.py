@@ -25,6 +25,7 @@
         |   `-- TooManyRequests  `retry_after_s`
         |-- LevelTooLow          it needs a higher level of the cluster (definite)
         |-- NotReady             this node does not serve yet (definite)
+        |   `-- ChunksMissing    it lacks a part of a large collection
         |-- PlacementPassed      a replica knows a newer placement of the key (definite)
         |-- PlacementAhead       a replica does not know the placement yet (definite)
         |-- Overloaded           a limit was reached, nothing was tried (definite)

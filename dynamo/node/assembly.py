@@ -22,6 +22,8 @@ from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
+from dynamo.node.chunks.answers import ChunkAnswers
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.coverage.dumping import Dumping
 from dynamo.node.coverage.gathering import Gathering
 from dynamo.node.coverage.indexing import Indexing
@@ -48,6 +50,7 @@ from dynamo.node.membership.upgrade import Upgrade
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.membership.witnesses import Witnesses
 from dynamo.node.part import Part
+from dynamo.node.peers.chunked_puts import ChunkedPuts
 from dynamo.node.peers.dispatch import Dispatch
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.peers.large_states import Transfer
@@ -126,6 +129,7 @@ class Assembly(ABC):
         stats: the counts.
         view: the cluster as this node sees it.
         replica: answers requests about the node's data.
+        chunks: brings the chunks of large collections to where they are needed.
         dispatch: the way of messages to and from the parts.
         forwarded: coordinates the writes that peers forward.
     """
@@ -202,7 +206,10 @@ class Assembly(ABC):
             self.replica.fetcher,
             self.replica.space,
         )
-        self._send = self.dispatch.send
+        self.chunks = self._make_chunk_copier()
+        self._send = ChunkedPuts(
+            self.view.me, self.stores.objects, self.chunks, self.dispatch.send, self._tasks
+        ).send
         self._host = Host(
             self._loop.time,
             self.stopwatch_s,
@@ -255,6 +262,8 @@ class Assembly(ABC):
             self.stores,
             self.replica,
             self._make_batch_answers(),
+            ChunkAnswers(self.replica),
+            self.chunks,
             self.links,
             self._epochs,
             *self.elasticity.parts,
@@ -358,6 +367,16 @@ class Assembly(ABC):
             timeout_s_max=self.cluster.stragglers_s_max,
         )
 
+    def _make_chunk_copier(self) -> ChunkCopier:
+        return ChunkCopier(
+            self.view,
+            self.replica.chunks,
+            self.dispatch.send,
+            self._tasks,
+            call_timeout_s=self.config.replica_timeout_s,
+            message_bytes_max=self.config.siblings_bytes_max,
+        )
+
     def _make_own_record(self) -> OwnRecord:
         return OwnRecord(
             self.view,
@@ -445,6 +464,7 @@ class Assembly(ABC):
             self.config,
             is_serving=lambda: self.serving,
             versions=self._versions,
+            chunks=self.chunks,
             keep_moved_s=window_s(self.cluster.stragglers_s_max),
             settle_s=3 * self.cluster.stragglers_s_max + HANDSHAKE_S_MAX,
         )

@@ -9,6 +9,8 @@ from functools import partial
 from typing import TypeVar
 
 from dynamo.config import NodeConfig
+from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.chunks.upkeep import ChunkUpkeep
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Allowance, Pacer
@@ -65,6 +67,7 @@ class Maintenance:
         *,
         is_serving: Callable[[], bool],
         versions: VersionGenerator,
+        chunks: ChunkCopier,
         keep_moved_s: float,
         settle_s: float,
     ) -> None:
@@ -79,6 +82,7 @@ class Maintenance:
             config: switches and intervals.
             is_serving: whether the node has joined and can serve.
             versions: has the detached writes.
+            chunks: copies those of large collections.
             keep_moved_s: how long copies are kept after they have moved to other nodes.
             settle_s: time after which nothing that was begun or sent can have an effect any more.
         """
@@ -97,6 +101,7 @@ class Maintenance:
             self.pacer,
             call_timeout_s=call_timeout_s,
             message_bytes_max=config.siblings_bytes_max,
+            chunks=chunks,
         )
         self.handoff = Handoff(
             view,
@@ -151,6 +156,8 @@ class Maintenance:
         self.scrubbing = Scrubbing(
             stores.trees, stores.objects, self.pacer, partitions=view.ring.partitions
         )
+        upkeep = ChunkUpkeep(view, stores.objects, send, self.pacer, call_timeout_s=call_timeout_s)
+        self.scrubbing.on_object.append(upkeep.check)
         rounds = Rounds(
             view,
             send,
@@ -194,6 +201,7 @@ class Maintenance:
             self.handoff,
             hint_expiry,
             self.scrubbing,
+            upkeep,
             tree_answers,
             tombstone_answers,
             self.pulling,

@@ -8,6 +8,7 @@ import enum
 from dynamo.core.quorum import N_MAX
 from dynamo.errors import (
     BadRequest,
+    ChunksMissing,
     CodecError,
     CommitFailed,
     Corrupted,
@@ -48,6 +49,7 @@ class FailureCode(enum.IntEnum):
     NO_ROOM = 12
     HINTS_FULL = 13
     OUT_OF_SPACE = 14
+    CHUNKS_MISSING = 15
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -55,6 +57,7 @@ _CODES: dict[type, FailureCode] = {
     RequestError: FailureCode.OTHER,
     BadRequest: FailureCode.BAD_REQUEST,
     NotReady: FailureCode.NOT_READY,
+    ChunksMissing: FailureCode.CHUNKS_MISSING,
     Overloaded: FailureCode.OVERLOADED,
     QuorumError: FailureCode.QUORUM,
     DeadlineExceeded: FailureCode.DEADLINE,
@@ -72,6 +75,7 @@ _CODES: dict[type, FailureCode] = {
 _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.BAD_REQUEST: BadRequest,
     FailureCode.NOT_READY: NotReady,
+    FailureCode.CHUNKS_MISSING: ChunksMissing,
     FailureCode.OVERLOADED: Overloaded,
     FailureCode.DEADLINE: DeadlineExceeded,
     FailureCode.STORAGE: StorageError,

@@ -26,6 +26,7 @@ class Table(enum.StrEnum):
     TOMBSTONES = "tombstones"
     EXPIRIES = "expiries"  # empty at level 1, whose programs refuse a log that names it
     TERMS = "terms"  # likewise empty below level 3
+    CHUNKS = "chunks"  # and below level 4
 
 
 # The log stores operations as msgspec encodes them: tags and fields are part of the stored format.

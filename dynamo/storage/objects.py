@@ -16,6 +16,7 @@ hold it, and to remove its dots here would delete its value there.
 import asyncio
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from dynamo.core.actors import Minter
@@ -30,6 +31,7 @@ from dynamo.core.deaths import death_ms
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.siblings import Siblings
 from dynamo.errors import NoRoom, StorageError
+from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.collected import RecentlyCollected
 from dynamo.storage.companions import UNREAD, Change, Companion
 from dynamo.storage.dropped import DroppedBuckets
@@ -64,6 +66,7 @@ class ObjectStore(ObjectReader):
 
     Attributes:
         minter: mints the dots of its writes.
+        chunks: those of the large collections.
         space: how much is free.
         on_written: called with the keys of each page of writes that is coordinated here.
     """
@@ -86,7 +89,8 @@ class ObjectStore(ObjectReader):
         super().__init__(engine, partition_of, self._in_doubt)
         self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES))
         self.space = FreeSpace(engine)
-        self._companions = [*companions, self.large]
+        self.chunks = ChunkStore(engine, self._place)
+        self._companions = [self.chunks, *companions, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
@@ -151,6 +155,7 @@ class ObjectStore(ObjectReader):
 
         Raises:
             CodecError: a state or key does not decode; that key and the later ones are not stored.
+            ChunksMissing: a head has chunks that are not here; no key may be stored.
             NoRoom: the disk is full, and a new key is dead or will be; likewise.
             Overloaded: too much waits for the disk; likewise.
             StorageError: the disk cannot be read; likewise.
@@ -286,6 +291,16 @@ class ObjectStore(ObjectReader):
         if self.forget(key, tombstone, on_done, is_dead=True):
             self._collected.add(key, tombstone, asyncio.get_running_loop().time())
 
+    def give_up(self, key: bytes, on_done: OnCommit) -> None:
+        """Make a record a lost one, since its chunks cannot be repaired. Raises `Overloaded`."""
+
+        def stored(error: StorageError | None) -> None:
+            with suppress(StorageError):
+                self.get(key)  # finds it lost
+            on_done(error)
+
+        self._engine.commit([Put(_TABLE, self._place(key), b"lost")], stored)
+
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
             return False
@@ -334,6 +349,7 @@ class ObjectStore(ObjectReader):
         self, changes: list[Change], followers: list[OnCommit], error: StorageError | None
     ) -> None:
         pending = self._pending
+        self.chunks.ended(changes, error)
         for change in changes:
             place = change.place
             if pending[place][1] is followers:
@@ -343,6 +359,7 @@ class ObjectStore(ObjectReader):
             elif self._lost and self._is_lost(place):
                 self._lost.remove(place)
                 self.mended += bool(change.after)
+                self.chunks.at(place).sweep_later()
         for follower in followers:
             try:
                 follower(error)

@@ -48,6 +48,7 @@ class Replica(Part):
         refill: Refill | None = None,
     ) -> None:
         self.fetcher = objects.fetcher
+        self.chunks = objects.chunks
         self.space = objects.space
         self._objects = objects
         self._hints = hints

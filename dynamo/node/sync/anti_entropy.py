@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dynamo.core.ids import NodeId
 from dynamo.core.siblings import Clock
 from dynamo.errors import (
+    ChunksMissing,
     CodecError,
     Corrupted,
     DynamoError,
@@ -209,7 +210,7 @@ class AntiEntropy(Part):
             Overloaded: the peer or this node is overloaded.
         """
         # What a node lost with its disk comes in pages. If a key fails, each is tried by itself.
-        with contextlib.suppress(CodecError, Overloaded, StorageError):
+        with contextlib.suppress(ChunksMissing, CodecError, Overloaded, StorageError):
             lacking = [difference.key for difference in differences if not difference.ours]
             await self._pull(peer, lacking)
             self._counters.exchange_keys_compared += len(lacking)

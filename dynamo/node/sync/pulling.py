@@ -14,8 +14,10 @@ from itertools import chain
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import Corrupted, DynamoError, ProtocolError
+from dynamo.errors import ChunksMissing, Corrupted, DynamoError, ProtocolError
 from dynamo.node.calls import Send, checked
+from dynamo.node.chunks.copier import ChunkCopier
+from dynamo.node.chunks.pulled_heads import PulledHeads
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Asked, Handlers, Part
 from dynamo.rpc.messages.base import R, Request
@@ -54,6 +56,7 @@ class Pulling(Part):
         *,
         call_timeout_s: float,
         message_bytes_max: int = PAGE_BYTES_MAX,
+        chunks: ChunkCopier,
     ) -> None:
         self.page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max)
         self.pulled_bytes = 0
@@ -61,6 +64,7 @@ class Pulling(Part):
         self._send = send
         self._pacer = pacer
         self._call_timeout_s = call_timeout_s
+        self._heads = PulledHeads(objects, chunks, send, call_timeout_s)
 
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
@@ -127,6 +131,8 @@ class Pulling(Part):
         """
         ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
 
+        refused: list[tuple[R, float]] = []
+
         def end(outcome: R | DynamoError) -> None:
             if not ended.done():  # otherwise the caller was cancelled
                 ended.set_result(outcome)
@@ -139,11 +145,17 @@ class Pulling(Part):
                 states = states_in(reply)
                 self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
                 self._objects.merge_page(states, lambda error: end(error or reply))
+            except ChunksMissing:
+                refused.append((reply, asyncio.get_running_loop().time()))
+                end(reply)
             except DynamoError as error:
                 end(error)
 
         self._send(peer, request, self._call_timeout_s, on_reply)
-        return checked(await ended)
+        answer = checked(await ended)
+        for reply, arrived_s in refused:
+            await self._heads.merge(peer, states_in(reply), arrived_s)
+        return answer
 
 
 def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:

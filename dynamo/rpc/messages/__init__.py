@@ -2,6 +2,7 @@
 
 # Importing a module enters its messages in the tables by which frames are decoded.
 from dynamo.rpc.messages import (
+    chunks,
     coverage,
     membership,
     placement,
@@ -14,6 +15,7 @@ from dynamo.rpc.messages import (
 )
 
 __all__ = [
+    "chunks",
     "coverage",
     "membership",
     "placement",

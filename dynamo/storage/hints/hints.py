@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from dynamo.core.chunks.heads import roots_of
 from dynamo.core.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError
@@ -211,8 +212,12 @@ class HintStore(HintReader):
 
         Raises:
             HintsFull: there is no room for that.
-            StorageError: the disk cannot be read.
+            StorageError: the disk cannot be read, or the state refers to chunks.
         """
+        if roots_of(incoming):
+            refusal = StorageError("only its primaries can store a large collection")
+            refusal.definite = True
+            raise refusal
         return self.room.growth_bytes(target, key, incoming, lambda: self.get(target, key))
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:

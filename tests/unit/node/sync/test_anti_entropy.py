@@ -13,6 +13,7 @@ from dynamo.core.codec import encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.siblings import EMPTY
 from dynamo.errors import BadRequest, DynamoError, ProtocolError
+from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair.inflow import Inflow
@@ -23,6 +24,7 @@ from dynamo.node.sync.anti_entropy import AntiEntropy
 from dynamo.node.sync.comparison import TreeAnswers
 from dynamo.node.sync.divergence import Divergence
 from dynamo.node.sync.pulling import Pulling
+from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
 from dynamo.rpc.messages.base import Reply, Request
@@ -112,7 +114,9 @@ class Node:
         self._traffic = traffic
         pacer = Pacer(clock_s, p99_s_max=1)
         pacer.rate = 1e6
-        self.pulling = Pulling(self.objects, self._send, pacer, call_timeout_s=1)
+        limits = {"call_timeout_s": 1, "message_bytes_max": 2**20}
+        chunks = ChunkCopier(view, self.objects.chunks, self._send, Tasks(tasks_max=1), **limits)
+        self.pulling = Pulling(self.objects, self._send, pacer, call_timeout_s=1, chunks=chunks)
         self.anti_entropy = AntiEntropy(
             view,
             self.trees,

@@ -1,0 +1,104 @@
+"""Answers the requests for chunks, of peers and of this node."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, children_of, id_of
+from dynamo.core.ids import check_encoded_key
+from dynamo.errors import BadRequest, DynamoError, StorageError
+from dynamo.node.calls import DONE
+from dynamo.node.part import Asked, Handlers, Part, answered_by
+from dynamo.node.replica.replica import Replica
+from dynamo.rpc.messages.base import Done
+from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
+from dynamo.storage.chunks import key_chunks
+from dynamo.storage.chunks.key_chunks import KeyChunks, Roots
+from dynamo.storage.engine import Table
+
+PAGE_BYTES_MAX: Final = 256 * 2**10
+
+PIN_S_MIN: Final = 5
+PIN_S_MAX: Final = 60
+"""How long tries stay pinned after the last request of a short copy, and of a long one."""
+
+
+class ChunkAnswers(Part):
+    """Takes chunks and hands them out."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._store = replica.chunks
+
+    def handlers(self) -> Handlers:
+        return {OfferChunks: answered_by(self._take), FillTries: self._fill, ReadChunks: self._read}
+
+    def _take(self, request: OfferChunks) -> Done:
+        self._store.cache.receive(request.chunks)
+        return DONE
+
+    def _chunks_of(self, key: bytes, ids: Sequence[bytes]) -> KeyChunks:
+        check_encoded_key(key)
+        if any(len(one) != CHUNK_ID_BYTES for one in ids):
+            raise BadRequest(f"the id of a chunk has {CHUNK_ID_BYTES} bytes")
+        return self._store.of(key)
+
+    def _fill(self, request: FillTries, asked: Asked) -> None:
+        self._replica.check_takes_writes()
+        chunks = self._chunks_of(request.key, request.roots)
+        pin = chunks.pin(request.roots, min(request.pin_s, PIN_S_MAX), awaits_head=True)
+        for data in request.chunks:
+            self._store.cache.put(chunk_id := id_of(data), data)
+            pin.walk.retry((chunk_id,))
+
+        def stored(error: StorageError | None) -> None:
+            if error is not None:
+                asked.respond(self._replica.outcome(error))
+                return
+            # What is at hand comes first, or it would leave the cache before it is stored.
+            most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
+            ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
+            has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
+            asked.respond(ChunksWanted(pin.is_complete, ids, has_nothing))
+
+        chunks.fill(request.roots, stored)
+
+    def _read(self, request: ReadChunks, asked: Asked) -> None:
+        chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
+        keep(chunks, request.roots, request.pin_s)
+        respond = partial(self._respond, chunks, request, asked)
+        if self._store.engine.is_cold:
+            rows = [chunks.prefix + one for one in reversed(request.ids)]
+            self._store.engine.prefetch(Table.CHUNKS, rows, PAGE_BYTES_MAX, respond)
+        else:
+            respond()
+
+    def _respond(self, chunks: KeyChunks, request: ReadChunks, asked: Asked) -> None:
+        waiting, free_bytes = request.ids[:], min(request.bytes_max, PAGE_BYTES_MAX)
+        found: dict[bytes, bytes] = {}
+        try:
+            while waiting and len(found) < key_chunks.SLICE_CHUNKS:
+                if (chunk_id := waiting.pop()) in found:
+                    continue
+                if data := self._store.cache.get(chunk_id) or chunks.stored(chunk_id):
+                    if (free_bytes := free_bytes - len(data)) < 0 and found:
+                        break
+                    found[chunk_id] = data
+                    waiting += children_of(data) if request.is_deep else ()
+                elif request.roots == chunks.newest_roots():
+                    chunks.sweep_later()
+        except DynamoError as error:
+            asked.respond(error)
+        else:
+            asked.respond(ChunksHeld([*found.values()]))
+
+
+def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
+    """Keep what this node has of some tries from being freed, if it holds their key."""
+    if pin_s > 0 and (chunks.pins or chunks.newest_roots()):
+        pin = chunks.pin(roots, min(pin_s, PIN_S_MAX), awaits_head=False)
+        if pin.walk.waiting:
+            with suppress(DynamoError):  # the reader notices if a chunk is gone
+                chunks.fill(roots, lambda _error: None)

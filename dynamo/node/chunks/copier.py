@@ -1,0 +1,221 @@
+"""Copies tries in pages: the receiver says what it lacks, and any node that has that provides it.
+
+Both ends pin the tries, so a copy ends however often the key is written meanwhile. A copy carries
+no head. So clients see nothing of it, and no time limit of `node/tombstones/collector.py` applies.
+
+The pacer does not slow a copy down, because a replica takes no write of a key until it has caught
+up with it. Instead a long copy pauses for half of the time.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from typing import Final, TypeVar
+
+from dynamo.core.chunks.chunk import ChunkId, id_of
+from dynamo.core.figures import Count, Figure
+from dynamo.core.ids import NodeId
+from dynamo.errors import ChunksMissing, DynamoError
+from dynamo.node.calls import Send, call, checked
+from dynamo.node.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Part
+from dynamo.node.tasks import Tasks, woken
+from dynamo.rpc.messages.chunks import ChunksWanted, FillTries, ReadChunks
+from dynamo.storage.chunks.key_chunks import Roots
+from dynamo.storage.chunks.store import ChunkStore
+
+_T = TypeVar("_T")
+
+SHORT_PAGES: Final = 8
+"""A copy of a few writes takes a page for each level of the trie. One with more pages is long."""
+
+PAUSE_S_MAX: Final = 0.01
+
+Fill = Callable[[FillTries], Awaitable[ChunksWanted]]
+
+
+@dataclass(slots=True)
+class _RunningCopy:
+    roots: Roots
+    began_s: float
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    error: DynamoError | None = field(default_factory=ChunksMissing)
+
+
+class ChunkCopier(Part):
+    """Brings the chunks of encoded keys to where they are needed."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        store: ChunkStore,
+        send: Send,
+        tasks: Tasks,
+        *,
+        call_timeout_s: float,
+        message_bytes_max: int,
+    ) -> None:
+        self.store = store
+        self.page_bytes_max = min(PAGE_BYTES_MAX, message_bytes_max // 2)
+        self._view = view
+        self._send = send
+        self._tasks = tasks
+        self._call_timeout_s = call_timeout_s
+        self._clock_s = asyncio.get_running_loop().time
+        self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
+        self._copied = 0
+
+    def figures(self) -> Sequence[Figure]:
+        return [Count("chunks_copied", "chunks that a replica lacked", lambda: self._copied)]
+
+    def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
+        """The nodes to ask for chunks of a key, in order."""
+        view = self._view
+        primaries = filter(view.reachable.__contains__, view.primaries(key))
+        return [*dict.fromkeys((*first, view.me, *primaries))]
+
+    async def read_page(self, request: ReadChunks, sources: list[NodeId]) -> list[bytes]:
+        """The answer of the first source that has any of the chunks. It moves to the front.
+
+        Raises:
+            ChunksMissing: none has.
+        """
+        for node in sources[:]:
+            try:
+                held = await call(self._send, node, request, self._call_timeout_s)
+            except DynamoError:
+                continue
+            if held.chunks and id_of(held.chunks[0]) in request.ids:
+                sources.sort(key=node.__ne__)
+                return held.chunks
+        raise ChunksMissing("no node in reach has a part of this large collection; try again")
+
+    # -- whole tries -----------------------------------------------------------------------------
+
+    async def fill_at(self, node: NodeId, request: FillTries) -> ChunksWanted:
+        """Hand a page to a node, and wait until it has stored all that it has at hand."""
+        wanted = await call(self._send, node, request, self._call_timeout_s)
+        while not (wanted.is_complete or wanted.ids):
+            request = FillTries(request.key, request.roots, [], request.pin_s)
+            wanted = await call(self._send, node, request, self._call_timeout_s)
+        return wanted
+
+    async def copy(
+        self,
+        key: bytes,
+        roots: Roots,
+        sources: list[NodeId],
+        fill: Fill,
+        page_bytes: Callable[[], int] | None = None,
+    ) -> None:
+        """Hand pages to `fill` until it has the tries. Raises as that and as `read_page`."""
+        chunks: list[bytes] = []
+        for pages in count():
+            began_s, is_long = self._clock_s(), pages >= SHORT_PAGES
+            pin_s = PIN_S_MAX if is_long or page_bytes else PIN_S_MIN
+            wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
+            self._copied += len(chunks)
+            if wanted.is_complete:
+                return
+            if is_long:
+                await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
+            bytes_max = page_bytes() if page_bytes else self.page_bytes_max
+            # Most keys fit one page, and need no pin at their source.
+            asked = ReadChunks(
+                key, [*roots], wanted.ids, wanted.has_nothing, bytes_max, pin_s if pages else 0
+            )
+            chunks = await self.read_page(asked, sources) if wanted.ids else []
+
+    def copying_s(self, node: NodeId, key: bytes) -> float:
+        """For how long the running `supply` of a key to a node has lasted; 0 without one."""
+        running = self._running.get((node, key))
+        return 0.0 if running is None else self._clock_s() - running.began_s
+
+    async def supply(
+        self,
+        node: NodeId,
+        key: bytes,
+        roots: Roots,
+        until_s: float = math.inf,
+        first: Sequence[NodeId] = (),
+    ) -> None:
+        """Have tries stored and pinned at a node, so that it takes a head with these roots.
+
+        One copy of a key to a node runs at a time, so the next sends only what differs from it.
+
+        Raises:
+            ChunksMissing: no source has them, or the time is up. Then the copy goes on.
+            DynamoError: the node has refused them.
+        """
+        while True:
+            if (running := self._running.get((node, key))) is None:
+                running = _RunningCopy(roots, self._clock_s())
+                self._tasks.spawn(self._run(node, key, running, first), "a copy of chunks")
+                self._running[node, key] = running
+            await self.finished(node, key, until_s)
+            if not running.ended.is_set():
+                raise ChunksMissing(f"this large collection is being copied to {node}; try again")
+            if running.roots == roots:
+                return checked(running.error)
+
+    async def finished(self, node: NodeId, key: bytes, until_s: float = math.inf) -> bool:
+        """Wait for the end of the running `supply`. Returns whether it succeeded in time."""
+        if (running := self._running.get((node, key))) is None:
+            return True
+        ended = running.ended
+        await (ended.wait() if until_s == math.inf else woken(ended, until_s - self._clock_s()))
+        return running.error is None
+
+    async def _run(
+        self, node: NodeId, key: bytes, running: _RunningCopy, first: Sequence[NodeId]
+    ) -> None:
+        try:
+            sources = sorted(self.sources(key, first), key=node.__eq__)
+            await self.copy(key, running.roots, sources, partial(self.fill_at, node))
+            running.error = None
+        except DynamoError as error:
+            running.error = error.with_traceback(None)
+        finally:
+            del self._running[node, key]
+            running.ended.set()
+
+    async def fetch(
+        self, key: bytes, roots: Roots, until_s: float = math.inf, first: Sequence[NodeId] = ()
+    ) -> None:
+        """`supply` for this node."""
+        await self.supply(self._view.me, key, roots, until_s, first)
+
+    # -- single chunks ---------------------------------------------------------------------------
+
+    async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
+        """The result of `work`, which is repeated after each chunk that it lacks was fetched.
+
+        The tries stay pinned for some seconds, so that further calls find them.
+
+        Raises:
+            ChunksMissing: no source has one, or the time is up.
+        """
+        keep(self.store.of(key), roots, PIN_S_MIN)
+        sources, misses = self.sources(key), 0
+        while True:
+            try:
+                return work()
+            except ChunksMissing as missing:
+                if not (ids := missing.ids) or self._clock_s() >= until_s:
+                    raise
+            misses += 1
+            await self._read_ahead(key, roots, ids, sources, misses)
+
+    async def _read_ahead(
+        self, key: bytes, roots: Roots, ids: Sequence[ChunkId], sources: list[NodeId], misses: int
+    ) -> None:
+        """Fetch chunks into the cache; after more misses than a trie has levels, whole pages."""
+        is_long = misses > SHORT_PAGES
+        request = ReadChunks(
+            key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
+        )
+        self.store.cache.receive(await self.read_page(request, sources))

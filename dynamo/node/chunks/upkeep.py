@@ -1,0 +1,199 @@
+"""Ends pins that have expired, frees garbage, sweeps, and replaces damaged chunks.
+
+Freeing is not paced, because it must keep up with the writes that leave the garbage.
+
+A damaged chunk is fetched by its id from another primary. If they all hold the key and none has
+that chunk, this copy cannot be made whole. It then counts as a lost record, and theirs replaces it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.chunks.chunk import id_of
+from dynamo.core.chunks.heads import roots_of
+from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.ids import decode_key
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send, call_all, committed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.pacing import Pacer
+from dynamo.node.part import Job, Part
+from dynamo.node.tasks import woken
+from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
+from dynamo.rpc.messages.replicas import Held, ReplicaGet
+from dynamo.storage.chunks.key_chunks import ChunkBatch
+from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
+from dynamo.storage.engine import Table
+from dynamo.storage.objects import ObjectStore
+from dynamo.storage.records import after_prefix, next_place
+
+log = logging.getLogger(__name__)
+
+CHECK_S: Final = 1.0
+RETRY_S: Final = 5.0
+
+SWEPT_ROWS: Final = 64
+SWEPT_BYTES: Final = 2**18
+SWEEP_PAUSE_S: Final = 0.01
+"""After a full page without garbage, so that a check takes a small share of an idle node."""
+
+SLICES_AT_ONCE: Final = 16
+"""Of garbage, that wait for the disk."""
+
+MISSING_MAX: Final = 4096
+"""Chunks that wait for their repair. Each repair asks for a sweep, which finds the others."""
+
+
+class ChunkUpkeep(Part):
+    """The background work on the table of chunks."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        objects: ObjectStore,
+        send: Send,
+        pacer: Pacer,
+        *,
+        call_timeout_s: float,
+    ) -> None:
+        self._view = view
+        self._objects = objects
+        self._store = objects.chunks
+        self._ask = partial(call_all, send, timeout_s=call_timeout_s)
+        self._pacer = pacer
+        self._clock_s = asyncio.get_running_loop().time
+        self._checks_at_s = 0.0
+        self._cursors: dict[bytes, bytes] = {}  # of the running sweeps, by prefix
+        self._missing: dict[MissingChunk, None] = {}
+        self._has_sweeps, self._has_missing = asyncio.Event(), asyncio.Event()
+        self._repaired = 0
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"free chunks": self._free, "sweep chunks": self._sweep, "mend chunks": self._mend}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge("chunks_damaged", "chunks that wait for a repair", lambda: len(self._missing)),
+            Count("chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired),
+        ]
+
+    async def check(self, key: bytes, state: bytes | None) -> None:
+        """Scrubbing has come to a key."""
+        if state and roots_of(state):
+            self._note(missing_roots(chunks := self._store.of(key)))
+            chunks.sweep_later()
+
+    # -- freeing ---------------------------------------------------------------------------------
+
+    async def _free(self) -> None:
+        store = self._store
+        if not store.with_garbage:
+            await (woken(store.has_work, CHECK_S) if store.busy else store.has_work.wait())
+        store.has_work.clear()
+        if store.sweeps:
+            self._has_sweeps.set()
+        if (now_s := self._clock_s()) >= self._checks_at_s:
+            self._checks_at_s = now_s + CHECK_S
+            for chunks in [*store.busy.values()]:
+                for roots in [roots for roots, pin in chunks.pins.items() if pin.until_s <= now_s]:
+                    chunks.unpin(roots)
+        slices: list[asyncio.Event] = []
+        while store.with_garbage and len(slices) < SLICES_AT_ONCE:
+            chunks = store.with_garbage.pop(next(iter(store.with_garbage)))
+            slices.append(ended := asyncio.Event())
+            chunks.free(partial(_set, ended))
+            await asyncio.sleep(0)
+        for ended in slices:
+            await ended.wait()
+
+    # -- sweeping --------------------------------------------------------------------------------
+
+    async def _sweep(self) -> None:
+        """Sweep a page of each range. One that is asked for while it runs is swept again."""
+        store, cursors = self._store, self._cursors
+        if not cursors:
+            if not store.sweeps:
+                self._has_sweeps.clear()
+                await self._has_sweeps.wait()
+            await asyncio.sleep(CHECK_S)
+        for prefix in [one for one in store.sweeps if one not in cursors]:
+            del store.sweeps[prefix]
+            cursors[prefix] = prefix
+        try:
+            for prefix in [*cursors]:
+                await self._sweep_page(prefix)
+        except DynamoError as error:
+            log.warning("chunks could not be swept", extra={"reason": str(error)})
+            await asyncio.sleep(RETRY_S)
+
+    async def _sweep_page(self, prefix: bytes) -> None:
+        engine, fetched = self._store.engine, asyncio.Event()
+        page = Table.CHUNKS, self._cursors[prefix], after_prefix(prefix), SWEPT_ROWS, SWEPT_BYTES
+        engine.prefetch_range(*page, fetched.set)
+        await woken(fetched, RETRY_S)
+        rows = engine.scan(*page)
+        freed, missing = sweep_rows(self._store, rows)
+        self._note(missing)
+        # A damaged row key may be out of order, and must not lead backwards.
+        if rows and rows[-1][0] >= self._cursors[prefix]:
+            self._cursors[prefix] = next_place(rows[-1][0])
+        else:
+            del self._cursors[prefix]
+        if not (freed and self._objects.space.is_short):
+            await self._pacer.admit(len(rows) / SWEPT_ROWS)
+        await asyncio.sleep(SWEEP_PAUSE_S * (len(rows) - freed) / SWEPT_ROWS)
+
+    # -- repairing -------------------------------------------------------------------------------
+
+    def _note(self, missing: Sequence[MissingChunk]) -> None:
+        for one in missing:
+            if one not in self._missing and len(self._missing) < MISSING_MAX and one.is_needed:
+                self._missing[one] = None
+                self._has_missing.set()
+                log.error("a chunk is damaged", extra={"place": f"{one.chunks.place!r:.100}"})
+
+    async def _mend(self) -> None:
+        await self._has_missing.wait()
+        self._has_missing.clear()
+        for one in [*self._missing]:
+            await self._pacer.admit()
+            try:
+                if one.is_needed:
+                    await self._replace(one)
+                if not one.is_needed:
+                    del self._missing[one]
+                    one.chunks.sweep_later()
+            except DynamoError as error:
+                log.warning("a chunk was not repaired", extra={"reason": str(error)})
+        if self._missing:
+            self._has_missing.set()
+            await asyncio.sleep(RETRY_S)
+
+    async def _replace(self, missing: MissingChunk) -> None:
+        chunks, me = missing.chunks, self._view.me
+        if (key := self._objects.key_of(chunks.place)) is None:
+            return
+        others = [node for node in self._view.primaries(key) if node != me]
+        request = ReadChunks(key, [], [missing.id], False, 0, 0)
+        replies = (await self._ask(dict.fromkeys([me, *others], request))).values()
+        answers = [one.chunks for one in replies if isinstance(one, ChunksHeld)]
+        if found := [data for some in answers for data in some if id_of(data) == missing.id]:
+            await committed(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
+            self._repaired += 1
+        elif len(answers) == len(replies):
+            own = self._objects.clock(key)
+            clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
+            # A replica with the same clock has the same damage, and is no replacement.
+            is_elsewhere = any(
+                isinstance(one, Held) and one.data not in (b"", own) for one in clocks.values()
+            )
+            if is_elsewhere and missing.is_needed:
+                log.error("a damaged copy is given up", extra={"key": f"{decode_key(key)}"[:200]})
+                await committed(partial(self._objects.give_up, key))
+
+
+def _set(event: asyncio.Event, _error: object) -> None:
+    event.set()

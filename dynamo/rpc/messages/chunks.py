@@ -1,0 +1,63 @@
+"""The chunks of large collections. None of these messages has a head, so none changes a key."""
+
+from dynamo.rpc.messages.base import Awaits, Done, Fence, Items, Reply, Request, reply, request
+
+
+@request(210, fence=Fence.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+class OfferChunks(Request[Done]):
+    """Puts encoded chunks into the peer's cache, for the heads in the next message."""
+
+    chunks: Items[bytes]
+
+
+@reply(211)
+class ChunksWanted(Reply):
+    """How far the tries of a `FillTries` are.
+
+    Attributes:
+        is_complete: all their chunks are on the disk, so a head with these roots will be stored.
+        ids: some of the chunks that are lacking; perhaps none, if the peer is still searching.
+        has_nothing: the peer has no trie of this key, so it also lacks all below those.
+        took_ms: between regions, the time that the answer took there.
+    """
+
+    is_complete: bool
+    ids: Items[bytes]
+    has_nothing: bool
+    took_ms: int = 0
+
+
+@request(212, fence=Fence.NONE, is_write=True, awaits=Awaits.STATES, level=4)
+class FillTries(Request[ChunksWanted]):
+    """Pins tries of an encoded key at the peer for `pin_s`, and stores these chunks of them."""
+
+    key: bytes
+    roots: Items[bytes]
+    chunks: Items[bytes]
+    pin_s: int
+
+
+@reply(213)
+class ChunksHeld(Reply):
+    """Encoded chunks, parents before their children."""
+
+    chunks: Items[bytes]
+
+
+@request(214, fence=Fence.NONE, is_write=False, awaits=Awaits.STATES, level=4)
+class ReadChunks(Request[ChunksHeld]):
+    """Reads those of some chunks that the peer has, from the last, as far as they fit a page.
+
+    Attributes:
+        key: encoded.
+        roots: of the tries to which they belong. The peer pins these for `pin_s`, unless that is 0.
+        is_deep: each is followed by all below it.
+        bytes_max: of the page, unless it has only one chunk.
+    """
+
+    key: bytes
+    roots: Items[bytes]
+    ids: Items[bytes]
+    is_deep: bool
+    bytes_max: int
+    pin_s: int

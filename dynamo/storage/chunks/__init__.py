@@ -1,0 +1,1 @@
+"""The chunks of large collections on the disk and in memory."""

@@ -1,0 +1,100 @@
+"""The chunks that a node has recently made, received, read or freed.
+
+A chunk never changes, so the cache is never wrong, and one serves all keys. New chunks wait here
+for their head. Freed ones stay for a while, because a read or a concurrent write may name them.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final
+
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, decode_chunk, id_of
+
+CACHE_BYTES_MAX: Final = 16 * 2**20
+DECODED_BYTES_MAX: Final = 2 * 2**20
+"""By their encoded size. Decoded chunks take about six times as much."""
+
+_ENTRY_BYTES: Final = 256
+
+
+class ChunkCache:
+    """Drops the least recently used chunks, but none in the turn of the loop that added it.
+
+    Attributes:
+        receivers: for each new chunk that goes along with its head, who has got it.
+    """
+
+    def __init__(self) -> None:
+        self.receivers: dict[ChunkId, tuple[str, ...]] = {}
+        self._encoded: OrderedDict[ChunkId, bytes] = OrderedDict()
+        self._decoded: OrderedDict[ChunkId, tuple[TrieChunk, int]] = OrderedDict()
+        self._encoded_bytes = self._decoded_bytes = 0
+        self._is_trim_due = False
+
+    def get(self, chunk_id: ChunkId) -> bytes | None:
+        """An encoded chunk."""
+        if (data := self._encoded.get(chunk_id)) is not None:
+            self._encoded.move_to_end(chunk_id)
+        return data
+
+    def put(self, chunk_id: ChunkId, data: bytes) -> None:
+        """Keep an encoded chunk whose id is known to be right."""
+        if self.get(chunk_id) is None:
+            self._encoded[chunk_id] = data
+            self._encoded_bytes += len(data) + _ENTRY_BYTES
+            if self._encoded_bytes > CACHE_BYTES_MAX and not self._is_trim_due:
+                self._is_trim_due = True
+                asyncio.get_running_loop().call_soon(self._trim)
+
+    def receive(self, chunks: Iterable[bytes], passes_on_from: str | None = None) -> None:
+        """Keep encoded chunks from elsewhere. If their sender is named, they count as new.
+
+        Raises:
+            CodecError: a new one does not decode.
+        """
+        for data in chunks:
+            self.put(chunk_id := id_of(data), data)
+            if passes_on_from is not None:
+                self.decode(chunk_id, data)
+                self.receivers[chunk_id] = (passes_on_from,)
+
+    def get_decoded(self, chunk_id: ChunkId) -> TrieChunk | None:
+        """A decoded chunk. Its bytes may be gone."""
+        if (found := self._decoded.get(chunk_id)) is None:
+            return None
+        self._decoded.move_to_end(chunk_id)
+        return found[0]
+
+    def decode(self, chunk_id: ChunkId, data: bytes, known: TrieChunk | None = None) -> TrieChunk:
+        """Decode a chunk unless it is `known`, and keep the result. Raises `CodecError`."""
+        if (chunk := self.get_decoded(chunk_id)) is None:
+            chunk, size_bytes = known or decode_chunk(data), len(data) + _ENTRY_BYTES
+            self._decoded[chunk_id] = chunk, size_bytes
+            self._decoded_bytes += size_bytes
+            while self._decoded_bytes > DECODED_BYTES_MAX:
+                self._decoded_bytes -= self._decoded.popitem(last=False)[1][1]
+        return chunk
+
+    def take_unsent(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
+        """The new chunks of some tries that a node or region has not got, as far as they fit."""
+        receivers, waiting, found = self.receivers, [*roots], []
+        while waiting:
+            got = receivers.get(chunk_id := waiting.pop())
+            if got is None or to in got:
+                continue
+            data = self._encoded[chunk_id]
+            if (bytes_max := bytes_max - len(data)) < 0:
+                break
+            receivers[chunk_id] = (*got, to)
+            found.append(data)
+            if isinstance(chunk := self.decode(chunk_id, data), InnerChunk):
+                waiting += [one.id for one in chunk.slots.values() if one.id in receivers]
+        return found
+
+    def _trim(self) -> None:
+        self._is_trim_due = False
+        while self._encoded_bytes > CACHE_BYTES_MAX * 63 // 64:
+            chunk_id, data = self._encoded.popitem(last=False)
+            self._encoded_bytes -= len(data) + _ENTRY_BYTES
+            self.receivers.pop(chunk_id, None)

@@ -1,0 +1,340 @@
+"""Decides which chunks of one key a batch stores and deletes.
+
+Whichever batches fail, the head on the disk has all its chunks there:
+
+1. A head is queued only if each of its chunks is at hand, or is in the newest head or a complete
+   pin. A chunk on the disk proves nothing about those below it.
+2. A batch may fail alone. So a chunk is *unconfirmed* until a batch that stores it with a head has
+   succeeded, and each batch stores all unconfirmed chunks of the newest head.
+3. The batch of a head deletes only what that head does not reach, and nothing while there is a pin.
+   Other batches spare the durable head, each pending head and each pin.
+
+A *pin* keeps tries on the disk for some time without a head: while they are copied to this node
+or from it, or are read in slices. It is filled from the roots down, so it reaches what has arrived.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Final, TypeAlias
+
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk
+from dynamo.errors import ChunksMissing, DynamoError, StorageError
+from dynamo.storage.chunks.cache import ChunkCache
+from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
+from dynamo.storage.chunks.walks import TrieSet, TrieWalk
+from dynamo.storage.engine import Delete, Engine, OnCommit, Operation, Table
+
+SLICE_CHUNKS: Final = 128
+"""Stored or freed in one turn of the loop, which takes about 4 ms."""
+
+PINS_MAX: Final = 16
+"""Of one key. A further one replaces that which would expire first."""
+
+Roots: TypeAlias = Sequence[ChunkId]
+
+
+@dataclass(slots=True, eq=False)
+class ChunkBatch:
+    """What one commit does to the chunks of a key.
+
+    Attributes:
+        roots: of the head that it stores; None if it leaves the head alone.
+        added: the chunks that this head has and the one before had not.
+        retired: chunks that may be garbage, with all below them, once it has ended.
+    """
+
+    roots: Roots | None
+    puts: dict[ChunkId, bytes] = field(default_factory=dict)
+    deletes: list[ChunkId] = field(default_factory=list)
+    added: set[ChunkId] = field(default_factory=set)
+    retired: list[ChunkId] = field(default_factory=list)
+
+
+@dataclass(slots=True, eq=False)
+class Pin:
+    """Tries that are kept until a time on the loop's clock, or else until their head is stored."""
+
+    walk: TrieWalk
+    until_s: float = 0.0
+    awaits_head: bool = True
+    batches: int = 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all its chunks are on the disk."""
+        return self.walk.is_over and not self.batches
+
+
+@dataclass(slots=True)
+class ChunkTable:
+    """What the keys of a node share.
+
+    Attributes:
+        durable_roots: of the head on the disk at a place. Raises `StorageError` if it is lost.
+        sweep_later: asks for a sweep of the rows with a prefix.
+        on_change: told of a key that may have begun or ceased to be idle.
+    """
+
+    engine: Engine
+    cache: ChunkCache
+    durable_roots: Callable[[bytes], Roots]
+    sweep_later: Callable[[bytes], None]
+    on_change: Callable[["KeyChunks"], None]
+
+
+class KeyChunks:
+    """The chunks of one key at this node. Methods raise `StorageError` if the disk cannot be read.
+
+    Attributes:
+        garbage: walks the tries that have lost their head or pin.
+    """
+
+    def __init__(self, table: ChunkTable, place: bytes) -> None:
+        self.place = place
+        self.prefix = row_prefix(place)
+        self.pins: dict[tuple[ChunkId, ...], Pin] = {}
+        self.garbage = TrieWalk()
+        self._table = table
+        self._cache = table.cache
+        self._pending: list[ChunkBatch] = []
+        self._unconfirmed: dict[ChunkId, bytes] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the disk says all that there is to know."""
+        return not (self._pending or self.pins or self.garbage.waiting)
+
+    # -- reading ---------------------------------------------------------------------------------
+
+    def stored(self, chunk_id: ChunkId) -> bytes | None:
+        """An encoded chunk that is on the disk or on its way there."""
+        for batch in self._pending:
+            if chunk_id in batch.puts:
+                return batch.puts[chunk_id]
+        if (value := self._table.engine.get(Table.CHUNKS, self.prefix + chunk_id)) is None:
+            return None
+        if (data := chunk_in(chunk_id, value)) is None:
+            self.sweep_later()
+        return data
+
+    def find(self, chunk_id: ChunkId) -> bytes | None:
+        """An encoded chunk from the cache, or else one that is `stored`."""
+        if (data := self._cache.get(chunk_id)) is None and (data := self.stored(chunk_id)):
+            self._cache.put(chunk_id, data)
+        return data
+
+    def load(self, chunk_id: ChunkId) -> TrieChunk:
+        """A decoded chunk, which the caller must not change. Raises `ChunksMissing`."""
+        if (chunk := self._cache.get_decoded(chunk_id)) is not None:
+            return chunk
+        if (data := self.find(chunk_id)) is None:
+            raise ChunksMissing(ids=(chunk_id,))
+        return self._cache.decode(chunk_id, data)
+
+    def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
+        """Take a chunk that an update has made. It is stored and sent with a head that has it."""
+        self._cache.put(chunk_id, data)
+        self._cache.decode(chunk_id, data, chunk)
+        self._cache.receivers[chunk_id] = ()
+
+    def newest_roots(self) -> Roots:
+        """Those of the head that the next one replaces; none if that is lost."""
+        try:
+            heads = self._pending_heads() or [self._table.durable_roots(self.place)]
+        except StorageError:
+            return ()
+        return heads[-1]
+
+    def _pending_heads(self) -> list[Roots]:
+        return [batch.roots for batch in self._pending if batch.roots is not None]
+
+    def _pinned(self, *, are_complete: bool) -> list[ChunkId]:
+        pins = self.pins.items()
+        return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
+
+    def _trusted(self, newest: Roots) -> TrieSet:
+        """Rule 1: the tries whose chunks need not be looked for."""
+        return TrieSet(self.load, partial=[*newest, *self._pinned(are_complete=True)])
+
+    def needed(self) -> TrieSet:
+        """Rule 3: the tries that a batch without a head must spare."""
+        heads = [self._table.durable_roots(self.place), *self._pending_heads()]
+        whole = [root for roots in heads for root in roots] + self._pinned(are_complete=True)
+        return TrieSet(self.load, whole, self._pinned(are_complete=False))
+
+    # -- heads -----------------------------------------------------------------------------------
+
+    def batch_for_head(self, before: Roots, after: Roots) -> ChunkBatch:
+        """What to store with a head that replaces the newest one. Nothing changes yet.
+
+        Raises:
+            ChunksMissing: some are not at hand, or so many are new that they need a pin.
+            CodecError: a chunk is malformed.
+        """
+        added = self._added(before, after)
+        puts = self._reached(after, self._unconfirmed | added) if self._unconfirmed else added
+        batch = ChunkBatch(after, puts, added={*added})
+        if self.pins:
+            batch.retired += before
+            return batch
+        walk = TrieWalk(before)
+        try:
+            dropped = islice(walk.not_in(TrieSet(self.load, after), self), SLICE_CHUNKS)
+            batch.deletes = [chunk_id for chunk_id, _ in dropped]
+        except DynamoError:
+            walk = TrieWalk(before)
+        if walk.lacking:
+            self.sweep_later()
+        batch.retired += walk.waiting
+        return batch
+
+    def _reached(self, roots: Roots, chunks: dict[ChunkId, bytes]) -> dict[ChunkId, bytes]:
+        """Those of some chunks that are reached through each other. It takes them out."""
+        found, waiting = {}, [*roots]
+        while waiting:
+            if (data := chunks.pop(chunk_id := waiting.pop(), None)) is not None:
+                found[chunk_id] = data
+                if type(chunk := self._cache.decode(chunk_id, data)) is InnerChunk:
+                    waiting += [child.id for child in chunk.slots.values() if child.id in chunks]
+        return found
+
+    def _added(self, before: Roots, after: Roots) -> dict[ChunkId, bytes]:
+        walk, added, foreign = TrieWalk(after), {}, 0
+        for chunk_id, data in walk.not_in(self._trusted(before), self):
+            added[chunk_id] = data
+            foreign += chunk_id not in self._cache.receivers
+            if walk.lacking or foreign > 2 * SLICE_CHUNKS:
+                break
+        if not walk.is_over:
+            raise ChunksMissing(ids=tuple(walk.lacking))
+        return added
+
+    # -- pins ------------------------------------------------------------------------------------
+
+    def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> Pin:
+        """Make or renew the pin of some tries. It keeps what it reaches; `fill` adds to that."""
+        if (pin := self.pins.get(name := tuple(roots))) is None:
+            if len(self.pins) >= PINS_MAX:
+                self.unpin(min(self.pins, key=lambda one: self.pins[one].until_s))
+            pin = self.pins[name] = Pin(TrieWalk(roots))
+            self._table.on_change(self)
+        pin.until_s = max(pin.until_s, asyncio.get_running_loop().time() + for_s)
+        pin.awaits_head &= awaits_head
+        return pin
+
+    def fill(self, roots: Roots, on_done: OnCommit) -> None:
+        """Store a slice of the chunks of a pin that are at hand. Any error ends the pin.
+
+        `on_done` is called when they are on the disk, perhaps at once.
+
+        Raises:
+            CodecError: a chunk is malformed.
+            Overloaded: too much waits for the disk.
+        """
+        pin = self.pins[name := tuple(roots)]
+
+        def ended(error: StorageError | None) -> None:
+            pin.batches -= 1
+            if error is not None and self.pins.get(name) is pin:
+                self.unpin(name)
+            on_done(error)
+
+        if not pin.walk.waiting:
+            self._after(pin, on_done)
+            return
+        try:
+            found = pin.walk.not_in(self._trusted(self.newest_roots()), self)
+            puts = dict(islice(found, SLICE_CHUNKS)) | self._unconfirmed
+            if puts:
+                self.commit(ChunkBatch(None, puts), ended)
+                pin.batches += 1
+        except DynamoError:
+            self.unpin(name)
+            raise
+        if not puts:
+            self._after(pin, on_done)
+
+    def _after(self, pin: Pin, on_done: OnCommit) -> None:
+        if pin.batches:
+            self.commit(ChunkBatch(None), on_done)
+        else:
+            on_done(None)
+
+    def unpin(self, roots: tuple[ChunkId, ...]) -> None:
+        """End a pin."""
+        if not self.pins.pop(roots).walk.is_over:
+            self.sweep_later()  # it may have spared chunks through parents in the cache
+        self._retire(roots)
+
+    # -- freeing ---------------------------------------------------------------------------------
+
+    def _retire(self, ids: Iterable[ChunkId]) -> None:
+        """Look for garbage from these chunks down, once no earlier batch can store it again."""
+        if self._pending:
+            self._pending[-1].retired += ids
+        else:
+            self.garbage.waiting |= dict.fromkeys(ids, "")
+        self._table.on_change(self)
+
+    def free(self, on_done: OnCommit) -> None:
+        """Delete a slice of the garbage. After an error the rest is left to a sweep.
+
+        `on_done` is called when it is gone, perhaps at once.
+        """
+        walk = self.garbage
+        try:
+            ids = [one for one, _ in islice(walk.not_in(self.needed(), self), SLICE_CHUNKS)]
+            if ids:
+                self.commit(ChunkBatch(None, deletes=ids), on_done)
+        except DynamoError:
+            walk.waiting, ids = {}, []
+            self.sweep_later()
+        walk.lacking.clear()  # another walk has deleted them
+        self._table.on_change(self)
+        if not ids:
+            on_done(None)
+
+    def sweep_later(self) -> None:
+        """Have all rows of the key checked."""
+        self._table.sweep_later(self.prefix)
+
+    # -- commits ---------------------------------------------------------------------------------
+
+    def operations(self, batch: ChunkBatch) -> list[Operation]:
+        """Those that the engine has to commit for a batch."""
+        place, prefix = self.place, self.prefix
+        deletes = [Delete(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
+        return [*deletes, *[row_of(place, prefix, *chunk) for chunk in batch.puts.items()]]
+
+    def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
+        """Commit a batch without a head. Raises `Overloaded`."""
+        self._table.engine.commit(self.operations(batch), partial(self.ended, batch, on_done))
+        self.queued(batch)
+
+    def queued(self, batch: ChunkBatch) -> None:
+        """The engine has taken a batch."""
+        self._pending.append(batch)
+        if batch.roots is not None:
+            self._unconfirmed = batch.puts
+            for roots, pin in [*self.pins.items()]:
+                if pin.awaits_head and {*roots} <= {*batch.roots}:
+                    del self.pins[roots]
+        self._table.on_change(self)
+
+    def ended(self, batch: ChunkBatch, then: OnCommit | None, error: StorageError | None) -> None:
+        """A batch is on the disk, or has failed."""
+        self._pending.remove(batch)
+        if error is not None:
+            self.sweep_later()
+        if not self._pending_heads():
+            self._unconfirmed = {}
+        elif error is None and batch.roots is not None:
+            later = {chunk_id for one in self._pending for chunk_id in one.added}
+            self._unconfirmed = {i: data for i, data in self._unconfirmed.items() if i in later}
+        self.garbage.waiting |= dict.fromkeys(batch.retired, "")
+        self._table.on_change(self)
+        if then is not None:
+            then(error)

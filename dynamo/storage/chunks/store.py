@@ -1,0 +1,128 @@
+"""The table of chunks, as a `Companion` of the objects: no head is stored without its chunks."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+from weakref import WeakValueDictionary
+
+from dynamo.core.chunks.heads import roots_of
+from dynamo.errors import StorageError
+from dynamo.storage.chunks.cache import ChunkCache
+from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
+from dynamo.storage.chunks.rows import row_prefix
+from dynamo.storage.companions import UNREAD, Change
+from dynamo.storage.engine import Engine, Operation, Table
+from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
+
+SWEEPS_MAX: Final = 10_000
+"""Ranges that wait for a sweep. Further ones are widened to their partitions."""
+
+_Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
+"""Each key with its batch, and whether its old head is unknown."""
+
+
+class ChunkStore:
+    """The chunks of all keys of a node.
+
+    Attributes:
+        busy: the keys that are not idle, by place.
+        with_garbage: those of them that have chunks to free.
+        sweeps: the prefixes of the rows that wait for a sweep, in order.
+        has_work: set when there is a pin, garbage or a sweep.
+        exist: false while the node had no chunk, which spares most checks.
+    """
+
+    def __init__(self, engine: Engine, place_of: Callable[[bytes], bytes]) -> None:
+        """Raises `StorageError` if the disk cannot be read."""
+        self.engine = engine
+        self.cache = ChunkCache()
+        self.busy: dict[bytes, KeyChunks] = {}
+        self.with_garbage: dict[bytes, KeyChunks] = {}
+        self.sweeps: dict[bytes, None] = {}
+        self.has_work = asyncio.Event()
+        self.exist = bool(engine.keys(Table.CHUNKS, b"", None, 1))
+        self._place_of = place_of
+        self._table = ChunkTable(engine, self.cache, self._roots_at, self.sweep_later, self._note)
+        self._keys: WeakValueDictionary[bytes, KeyChunks] = WeakValueDictionary()
+        self._queued: dict[int, _Planned] = {}  # by the id of the list of changes
+        self.sweep_later(b"")  # the last process may have left garbage
+
+    def of(self, key: bytes) -> KeyChunks:
+        """The chunks of an encoded key."""
+        return self.at(self._place_of(key))
+
+    def at(self, place: bytes) -> KeyChunks:
+        """The chunks of the key at a place."""
+        if (chunks := self._keys.get(place)) is None:
+            chunks = self._keys[place] = KeyChunks(self._table, place)
+        return chunks
+
+    def sweep_later(self, prefix: bytes) -> None:
+        """Have the rows of a partition, a bucket or a key checked, and the garbage freed."""
+        if self.exist:
+            self.sweeps[prefix if len(self.sweeps) < SWEEPS_MAX else prefix[:PARTITION_BYTES]] = (
+                None
+            )
+            self.has_work.set()
+
+    def _roots_at(self, place: bytes) -> Roots:
+        record = self.engine.get(Table.OBJECTS, place)
+        return () if record is None else roots_of(unseal(place, PARTITION_BYTES, record)[1])
+
+    def _note(self, chunks: KeyChunks) -> None:
+        self.exist = True
+        if chunks.is_idle:
+            self.busy.pop(chunks.place, None)
+        else:
+            self.busy[chunks.place] = chunks
+        if chunks.garbage.waiting:
+            self.with_garbage[chunks.place] = chunks
+        else:
+            self.with_garbage.pop(chunks.place, None)
+        if chunks.pins or chunks.garbage.waiting:
+            self.has_work.set()
+
+    # -- with the objects ------------------------------------------------------------------------
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Add the chunks that the new heads need, and delete those that the old ones leave.
+
+        Raises:
+            ChunksMissing: a head cannot be stored yet.
+            CodecError: a chunk is malformed.
+        """
+        planned: _Planned = []
+        for change in changes:
+            if not ((after := roots_of(change.after)) or self.exist):
+                continue
+            before = roots_of(change.before)
+            is_unknown = change.before is UNREAD and self._has_rows(change.place)
+            if after or before or is_unknown or change.place in self.busy:
+                chunks = self.at(change.place)
+                planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
+                batch += chunks.operations(own)
+        return partial(self._on_queued, id(changes), planned)
+
+    def _has_rows(self, place: bytes) -> bool:
+        prefix = row_prefix(place)
+        return bool(self.engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), 1))
+
+    def _on_queued(self, name: int, planned: _Planned) -> None:
+        for chunks, batch, _ in planned:
+            self._queued[name] = planned
+            chunks.queued(batch)
+
+    def ended(self, changes: Sequence[Change], error: StorageError | None) -> None:
+        """The commit of the changes that `along` got has ended."""
+        for chunks, batch, is_unknown in self._queued.pop(id(changes), ()):
+            chunks.ended(batch, None, error)
+            if is_unknown:
+                chunks.sweep_later()
+
+    def remembers(self, key: bytes) -> bool:
+        """Chunks may be there without a head."""
+        return False
+
+    def in_doubt(self, place: bytes) -> None:
+        """The chunks of a lost head stay until it is replaced, so that they need not be sent."""

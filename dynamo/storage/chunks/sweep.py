@@ -1,0 +1,99 @@
+"""Checks a page of the table of chunks: deletes what no trie needs, and finds what a head lacks.
+
+Most garbage is freed from the root of its trie (`key_chunks.py`). A sweep is for when that root is
+unknown: after a restart, a failed commit, or the removal of a head that was not read. It keeps
+nothing on the disk and only deletes, so it needs no free space.
+"""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import NamedTuple
+
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, InnerChunk, children_of, decode_chunk
+from dynamo.errors import ChunksMissing, Corrupted
+from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks
+from dynamo.storage.chunks.rows import chunk_in, place_in
+from dynamo.storage.chunks.store import ChunkStore
+from dynamo.storage.chunks.walks import TrieSet
+from dynamo.storage.engine import Delete, Table
+
+
+class MissingChunk(NamedTuple):
+    """A chunk that is not on the disk, with a path that leads to it."""
+
+    chunks: KeyChunks
+    id: ChunkId
+    path: str
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the newest head has it, and it is still not stored."""
+        newest = TrieSet(self.chunks.load, partial=self.chunks.newest_roots())
+        return newest.counterparts(self.id, self.path) is None and not self.chunks.stored(self.id)
+
+
+def sweep_rows(
+    store: ChunkStore, rows: Sequence[tuple[bytes, bytes]]
+) -> tuple[int, list[MissingChunk]]:
+    """Begin to delete the garbage among rows that were read in this turn of the loop.
+
+    Returns:
+        How many rows that is, and the chunks that the others refer to in vain.
+
+    Raises:
+        Overloaded: too much waits for the disk.
+        StorageError: the disk cannot be read.
+    """
+    freed, missing = 0, list[MissingChunk]()
+    for place, own in groupby(rows, lambda row: place_in(*row)):
+        if place is None:
+            # The key may need these rows. The next sweep of the partition finds that.
+            damaged = [Delete(Table.CHUNKS, row_key) for row_key, _ in own]
+            store.engine.commit(damaged, _ignore)
+            store.sweep_later(damaged[0].key[:1])
+            continue
+        chunks = store.at(place)
+        with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
+            if garbage := _garbage_among(own, chunks, missing):
+                batch = ChunkBatch(None, deletes=garbage)
+                # A walk from the root stops at these, and the sweep may be past their children.
+                for data in () if chunks.is_idle else filter(None, map(chunks.stored, garbage)):
+                    batch.retired += children_of(data)
+                chunks.commit(batch, _ignore)
+                freed += len(garbage)
+    return freed, missing
+
+
+def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
+    """The roots of the newest head that are not stored."""
+    return [
+        MissingChunk(chunks, one, "") for one in chunks.newest_roots() if not chunks.stored(one)
+    ]
+
+
+def _garbage_among(
+    rows: Iterable[tuple[bytes, bytes]], chunks: KeyChunks, missing: list[MissingChunk]
+) -> list[ChunkId]:
+    needed, garbage = chunks.needed(), []
+    missing += missing_roots(chunks)
+    for row_key, value in rows:
+        chunk_id = row_key[-CHUNK_ID_BYTES:]
+        if not needed.roots or not (data := chunk_in(chunk_id, value) or chunks.stored(chunk_id)):
+            garbage.append(chunk_id)
+            continue
+        chunk = decode_chunk(data)
+        with suppress(ChunksMissing):  # above this one; its repair asks for another sweep
+            if needed.counterparts(chunk_id, chunk.path) is not None:
+                garbage.append(chunk_id)
+            elif isinstance(chunk, InnerChunk):
+                missing += [
+                    MissingChunk(chunks, child.id, chunk.path + digit)
+                    for digit, child in chunk.slots.items()
+                    if not chunks.stored(child.id)
+                ]
+    return garbage
+
+
+def _ignore(_error: object) -> None:
+    """A failed batch asks for another sweep."""

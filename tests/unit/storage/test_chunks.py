@@ -1,0 +1,179 @@
+"""Random schedules of one large key on one disk: whichever batches fail, its head has its chunks.
+
+Heads arrive with some of their chunks, tries are pinned and filled, garbage is freed and swept, the
+cache is emptied, and the process ends. In the end no chunk is left over.
+"""
+
+import random
+from contextlib import suppress
+from functools import cache
+
+import pytest
+
+from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, encode_chunk, id_of
+from dynamo.core.chunks.heads import roots_in
+from dynamo.core.codec import decode_siblings, encode_siblings
+from dynamo.core.ids import Key, encode_key
+from dynamo.errors import ChunksMissing, CodecError, NoRoom
+from dynamo.storage.chunks import key_chunks
+from dynamo.storage.chunks.sweep import sweep_rows
+from dynamo.storage.engine import Table
+from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.objects import ObjectStore
+from tests.planted import chunk_storage_bugs as bugs
+from tests.search import sized
+from tests.simulation.support.chunks import ALL, missing_and_left_over
+from tests.unit.core.chunks.building import chunked_hash
+
+
+class SteppedEngine(MemoryEngine):
+    """Ends each batch when it is told to."""
+
+    def __init__(self, disk):
+        super().__init__(disk)
+        self.disk, self.queue = disk, []
+
+    def commit(self, batch, on_commit):
+        self.queue.append((batch, on_commit))
+
+    def end_one(self, *, fails=False):
+        batch, on_commit = self.queue.pop(0)
+        on_commit(None if not fails and self.disk.store(batch) else NoRoom("full"))
+
+
+@cache
+def variant(bits):
+    """The value, roots and chunks of one of 16 hashes that share most of their chunks."""
+    fields = {bytes([at // 4, at % 4]): b"%d" % (at % 4 or bits >> at // 4 & 1) for at in range(16)}
+    state, chunks = chunked_hash(fields, leaf_bytes=1)
+    return next(iter(state.dots()))[1], roots_in(state), chunks
+
+
+def ignore(_error):
+    pass
+
+
+class Schedule:
+    def __init__(self, seed):
+        self.rng = rng = random.Random(seed)
+        self.key = encode_key(Key(b"t", b"b", b"k" * rng.choice((1, 480, 600))))
+        self.variants = rng.sample(range(16), rng.choice((2, 3, 6)))
+        self.failing, self.disk = rng.choice((0, 0.3)), Disk()
+        self.restart()
+
+    def restart(self):
+        self.engine = SteppedEngine(self.disk)
+        self.objects = ObjectStore(self.engine, lambda _: 0, self.rng)
+        self.store, self.chunks = self.objects.chunks, self.objects.chunks.of(self.key)
+
+    def write(self):
+        rng, held = self.rng, decode_siblings(self.objects.newest(self.key) or b"")
+        value, _, chunks = variant(rng.choice(self.variants))
+        if rng.random() < 0.7:
+            self.store.cache.receive(chunks.values(), "peer")
+        state = held.write(rng.randbytes(8), value, held.seen() if rng.random() < 0.8 else {}, 0)
+        with suppress(ChunksMissing):
+            self.objects.merge(self.key, encode_siblings(state), ignore)
+
+    def fill(self):
+        _, roots, chunks = variant(self.rng.choice(self.variants))
+        pin = self.chunks.pin(roots, 1, awaits_head=self.rng.random() < 0.8)
+        self.store.cache.receive(chunks[one] for one in pin.walk.lacking)
+        pin.walk.retry([*pin.walk.lacking])
+        self.chunks.fill(roots, ignore)
+
+    def unpin(self):
+        for roots in [*self.chunks.pins][:1]:
+            self.chunks.unpin(roots)
+
+    def commit(self):
+        for _ in range(self.rng.randint(0, len(self.engine.queue))):
+            self.engine.end_one(fails=self.rng.random() < self.failing)
+            assert not missing_and_left_over(self.engine)[0], "chunks are missing"
+
+    def free(self):
+        self.chunks.free(ignore)
+
+    def sweep(self):
+        rows = self.engine.scan(Table.CHUNKS, *ALL)
+        sweep_rows(self.store, rows[self.rng.randint(0, len(rows)) :])
+
+    def drop(self):
+        self.objects.drop({self.key: 0}, ignore)
+
+    def empty_cache(self):
+        self.store.cache.__init__()
+
+    def settle(self):
+        """Do what the background jobs would. A sweep runs only if the store has asked for one."""
+        while not self.chunks.is_idle or self.engine.queue or self.store.sweeps:
+            self.unpin()
+            self.free()
+            self.commit()
+            if self.chunks.is_idle and self.store.sweeps:
+                self.store.sweeps.clear()
+                sweep_rows(self.store, self.engine.scan(Table.CHUNKS, *ALL))
+
+    def run(self):
+        weights = {self.write: 30, self.fill: 20, self.commit: 20, self.empty_cache: 10}
+        weights |= {self.unpin: 10, self.free: 8, self.sweep: 5, self.drop: 1, self.restart: 1}
+        for step in self.rng.choices([*weights], [*weights.values()], k=40):
+            step()
+        self.settle()
+        assert missing_and_left_over(self.engine) == (set(), set()), "chunks are left over"
+
+
+def run_schedules(count, monkeypatch):
+    for seed in range(count):
+        monkeypatch.setattr(key_chunks, "SLICE_CHUNKS", (2, 128, 128)[seed % 3])
+        try:
+            Schedule(seed).run()
+        except AssertionError as error:
+            error.add_note(f"seed {seed}")
+            raise
+
+
+async def test_no_chunk_is_missing_or_left_over(monkeypatch):
+    run_schedules(sized(100, thorough=4000), monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "bug",
+    [
+        bugs.stores_head_first,
+        bugs.trusts_a_stored_chunk,
+        bugs.complete_too_early,
+        bugs.frees_by_newest_sibling,
+        bugs.frees_during_a_fetch,
+        bugs.sweeps_during_a_fetch,
+        bugs.sweeps_by_durable_head,
+        bugs.builds_on_newest_head,
+        bugs.builds_on_durable_head,
+        bugs.forgets_an_ended_pin,
+    ],
+)
+async def test_a_wrong_rule_is_caught(bug, monkeypatch):
+    with bug(), pytest.raises(AssertionError, match="chunks are"):
+        run_schedules(1000, monkeypatch)
+
+
+async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
+    monkeypatch.setattr(key_chunks, "SLICE_CHUNKS", 2)
+    schedule = Schedule(1)
+    schedule.failing = 0
+    while not schedule.objects.get(schedule.key):
+        schedule.write()
+        schedule.settle()
+    schedule.disk.full = True
+    schedule.objects.forget(schedule.key, schedule.objects.get(schedule.key), ignore)
+    schedule.settle()
+    assert not schedule.disk.count(Table.CHUNKS)
+
+
+async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
+    schedule, leaf = Schedule(1), encode_chunk(LeafChunk({b"\x10": b""}))
+    root = encode_chunk(InnerChunk("", dict.fromkeys("12", Ref(id_of(leaf), 1, 1))))
+    schedule.store.cache.receive([root, leaf])
+    with pytest.raises(CodecError):
+        schedule.chunks.batch_for_head([], [id_of(root)])
