@@ -113,4 +113,5 @@ def test_the_wire_numbers_never_change() -> None:
         ("NO_ROOM", 12),
         ("HINTS_FULL", 13),
         ("OUT_OF_SPACE", 14),
+        ("CHUNKS_MISSING", 15),
     ]
