@@ -19,6 +19,7 @@ from dynamo.core.datatypes.operations import (
     Result,
     SetText,
     Update,
+    changes_a_list,
     feature_of_level_3,
     touch_from_now,
 )
@@ -99,6 +100,8 @@ class Datatypes:
         self._node.view.require_level(2, "a data type")
         if len(update.operations) > 1:
             require_few_scripts(update.operations)
+        if self._node.view.level < 4 and any(map(changes_a_list, update.operations)):
+            self._node.view.require_level(4, "a list")
         for operation in update.operations if self._node.view.level < 3 else ():
             if feature := feature_of_level_3(operation):
                 self._node.view.require_level(3, feature)

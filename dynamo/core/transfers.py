@@ -14,7 +14,9 @@ from dynamo.core.datatypes.operations import (
     Assign,
     Delete,
     Operation,
+    PushElements,
     Remove,
+    RemoveElements,
     SetText,
     Touch,
 )
@@ -30,7 +32,11 @@ _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the memb
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 
 RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
-"""A string or counter; a set; a hash, or with scores a sorted set."""
+"""A string or counter; a set, or as `Elements` a list; a hash, or with scores a sorted set."""
+
+
+class Elements(list[bytes]):
+    """A list. It travels as a set does, with the flag `is_list`."""
 
 
 class Limits(Struct, frozen=True):
@@ -57,9 +63,15 @@ class RedisKey(Struct, frozen=True):
 
     value: RedisValue
     left_ms: int | None
+    is_list: bool = False
+
+    @property
+    def typed_value(self) -> RedisValue:
+        """`value`, as `Elements` if it is a list."""
+        return Elements(self.value) if self.is_list and isinstance(self.value, list) else self.value
 
 
-class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
+class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A `RedisKey` to store.
 
     Attributes:
@@ -71,8 +83,11 @@ class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
     )
     left_ms: Annotated[int, Meta(ge=0, le=NEVER_MS)] | None = None
     replaces: bool = False
+    is_list: bool = False
 
     def __post_init__(self) -> None:
+        if self.is_list and not isinstance(self.value, list):
+            raise ValueError("a list is an array")
         held = self.value.values() if isinstance(self.value, dict) else ()
         scores = [one for one in held if isinstance(one, float)]
         if scores and (len(scores) < len(held) or any(map(math.isnan, scores))):
@@ -84,7 +99,9 @@ class RedisWrite(Struct, frozen=True, forbid_unknown_fields=True):
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)
         fill: Operation
-        if isinstance(value, list):
+        if self.is_list:
+            fill = PushElements(tuple(value), only_if="missing")
+        elif isinstance(value, list):
             fill = Add(Kind.SET, tuple(value))
         elif is_sorted_set(value):
             scores = tuple(cast("dict[bytes, float]", value).items())
@@ -104,6 +121,8 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
         field: of a hash; without `set` it is removed.
         add, remove: a member of a set.
         member: of a sorted set; without `score` it is removed.
+        append: an element for the end of a list.
+        element: of a list; the first equal one is removed.
     """
 
     set: str | None = None
@@ -112,6 +131,8 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
     remove: str | None = None
     member: str | None = None
     score: float | None = None
+    append: str | None = None
+    element: str | None = None
 
     def operation(self) -> Operation:
         """Raises `BadRequest` unless the fields make exactly one."""
@@ -124,11 +145,16 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
                 return SetText(text.encode(), "present", keeps_expiry=True)
             case {"add": member, **rest} if not rest:
                 return Add(Kind.SET, (member.encode(),))
+            case {"append": text, **rest} if not rest:
+                return PushElements((text.encode(),))
+            case {"element": text, **rest} if not rest:
+                return RemoveElements(text.encode(), 1)
             case given if len(given) == 1 and "score" not in given:
                 [(name, removed)] = given.items()
                 return Remove(_REMOVED_FROM[name], (removed.encode(),))
         raise BadRequest(
-            "give one of set, field, add, remove and member; or field and set; or member and score"
+            "give one of set, field, add, remove, member, append and element; or field and set;"
+            " or member and score"
         )
 
 
@@ -151,6 +177,8 @@ def redis_value_of(content: Content) -> RedisValue | None:
             return content.root.text
         case Kind.SET:
             return sorted(children)
+        case Kind.LIST:
+            return Elements(content.root.elements)
         case Kind.ZSET:
             return {name: score for score, name in content.root.ranking}
         case Kind.HASH:

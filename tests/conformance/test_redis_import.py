@@ -70,7 +70,7 @@ async def test_keys_that_cannot_move_are_named_before_anything_is_written(tmp_pa
     async with both(tmp_path, "--databases", 20, object_bytes_max=2**16) as at:
         await at.old.pipeline(
             ("SET", "fine", 1),
-            ("RPUSH", "jobs", 1),
+            ("XADD", "jobs", "*", "n", 1),
             ("SET", "", 1),
             ("SET", "huge", "v" * 2**16),
             ("HSET", "wide", "f", "v" * 2**18),

@@ -15,7 +15,7 @@ from dynamo.commands.transfer.records import Entry, Sibling
 from dynamo.commands.transfer.requests import Requests
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.lifetimes import TTL_S_MAX, lifetime_of
-from dynamo.core.transfers import is_sorted_set
+from dynamo.core.transfers import Elements, is_sorted_set
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest
 
@@ -91,8 +91,8 @@ class Destination:
         is_collection = value.content_type in redis_values.COLLECTIONS
         if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
             raise BadRequest(
-                "only a Redis database takes hashes, sets and sorted sets, and no bucket other data"
-                " types: use `dynamo dump` and `dynamo restore`"
+                "only a Redis database takes hashes, sets, sorted sets and lists, and no bucket"
+                " other data types: use `dynamo dump` and `dynamo restore`"
             )
         if is_redis:
             if not is_alone:
@@ -100,6 +100,8 @@ class Destination:
             held = redis_values.as_redis_value(value)
             if limits and limits.level < 3 and is_sorted_set(held):
                 raise BadRequest("a sorted set needs level 3: run `dynamo cluster upgrade` first")
+            if limits and limits.level < 4 and isinstance(held, Elements):
+                raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
         else:
             size_bytes = value_bytes(value)

@@ -78,7 +78,9 @@ def read_listed(
                     ttl_s = None if held.left_ms is None else held.left_ms / 1000
                     yield (
                         key,
-                        Found(siblings=(as_value(held.value),), context=None, ttls_s=(ttl_s,)),
+                        Found(
+                            siblings=(as_value(held.typed_value),), context=None, ttls_s=(ttl_s,)
+                        ),
                     )
 
 

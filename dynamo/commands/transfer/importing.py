@@ -26,7 +26,7 @@ from dynamo.commands.transfer.retries import each_of, patiently
 from dynamo.core.codec import encode_context
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.lifetimes import TTL_S_MIN
-from dynamo.core.transfers import RedisWrite
+from dynamo.core.transfers import Elements, RedisWrite
 from dynamo.core.values import Value, value_bytes
 from dynamo.errors import DynamoError
 
@@ -143,7 +143,9 @@ class Importer:
         ttl_s = _ttl_s(sibling, time.time())
         ttl_s = self._options.get("ttl_s") if ttl_s is None else ttl_s
         left_ms = min(round(ttl_s * 1000), NEVER_MS) if ttl_s else None
-        return RedisWrite(sibling.redis, left_ms, self._replaces)
+        return RedisWrite(
+            sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, Elements)
+        )
 
     def _outcome(self, siblings: Sequence[Sibling], found: Found) -> Outcome:
         if all(sibling.value.deleted for sibling in siblings):

@@ -12,19 +12,21 @@ from typing import Final, cast
 
 from dynamo.core.bulk import BINARY_TYPE
 from dynamo.core.datatypes.as_objects import as_number, as_texts, to_json
-from dynamo.core.datatypes.content import Shown
+from dynamo.core.datatypes.content import POSITION_BYTES, Shown
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import RedisValue, is_sorted_set
+from dynamo.core.transfers import Elements, RedisValue, is_sorted_set
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
 HASH_TYPE: Final = "application/riak_hash"
 SET_TYPE: Final = "application/riak_set"
 SORTED_SET_TYPE: Final = "application/riak_zset"
+LIST_TYPE: Final = "application/riak_list"
 COLLECTIONS: Final = {
     HASH_TYPE: "a hash is a JSON object of strings or numbers",
     SET_TYPE: "a set is a JSON array of strings or numbers",
     SORTED_SET_TYPE: 'a sorted set is a JSON object of numbers, "inf" or "-inf"',
+    LIST_TYPE: "a list is a JSON array of strings or numbers",
 }
 """Their content types, each with its form."""
 
@@ -86,6 +88,8 @@ def as_redis_value(value: Value) -> RedisValue:
                 return {name: score for score, name in ranking}
             case kind, list(members) if members and kind == SET_TYPE:
                 return sorted({*map(_bytes, members)})
+            case kind, list(members) if members and kind == LIST_TYPE:
+                return Elements(map(_bytes, members))
     except (ValueError, RecursionError):
         pass
     raise BadRequest(f"{COLLECTIONS[value.content_type]}, and has 1 to {MEMBERS_MAX} of them")
@@ -98,7 +102,7 @@ def stored_bytes(held: RedisValue) -> int:
     texts = [*held, *held.values()] if isinstance(held, dict) else held
     return (
         _KEY_BYTES
-        + _MEMBER_BYTES * len(held)
+        + (_MEMBER_BYTES + POSITION_BYTES * isinstance(held, Elements)) * len(held)
         + sum(len(one) for one in texts if isinstance(one, bytes))
     )
 
@@ -106,6 +110,8 @@ def stored_bytes(held: RedisValue) -> int:
 def _type_of(held: RedisValue) -> str:
     if isinstance(held, dict):
         return SORTED_SET_TYPE if is_sorted_set(held) else HASH_TYPE
+    if isinstance(held, Elements):
+        return LIST_TYPE
     return SET_TYPE if isinstance(held, list) else BINARY_TYPE
 
 

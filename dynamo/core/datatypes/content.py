@@ -29,6 +29,9 @@ from dynamo.core.ids import Actor
 NUMBERS = range(-(2**63), 2**63)
 """The values of a counter."""
 
+POSITION_BYTES = 8
+"""Of the name of an element of a list."""
+
 ENABLED = b""
 """The member of an enabled flag."""
 

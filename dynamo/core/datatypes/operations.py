@@ -179,11 +179,11 @@ class ListOperation(_Operation, frozen=True):
 
 
 class PushElements(ListOperation, frozen=True):
-    """Puts elements at the start or the end, one by one. Result: the new length."""
+    """Puts elements at the start or the end, one by one. Result: the new length, or 0."""
 
     texts: tuple[bytes, ...]
     at_end: bool = True
-    only_if_present: bool = False
+    only_if: Literal["missing", "present"] | None = None
 
 
 class InsertElement(ListOperation, frozen=True):
@@ -404,6 +404,14 @@ def is_claim(operation: Operation, level: int) -> bool:
     if type(operation) is Script:
         return level < 4 and not operation.is_read_only
     return has_one_winner(operation)
+
+
+def changes_a_list(operation: Operation) -> bool:
+    """Whether this needs an ordered update, and so level 4."""
+    match operation:
+        case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
+            return True
+    return False
 
 
 def feature_of_level_3(operation: Operation) -> str | None:

@@ -8,11 +8,12 @@ from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Work
 from dynamo.core import bulk
-from dynamo.core.datatypes.operations import Remove, Result, SetText, Update
+from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.transfers import (
     PAGE_BYTES_MAX,
+    Elements,
     Limits,
     RedisEdit,
     RedisKey,
@@ -62,7 +63,9 @@ class TransferRequests:
         value = None if found.content is None else redis_value_of(found.content)
         if value is None:
             return NOT_FOUND
-        return Reply(200, _HEAD, encode(RedisKey(value, found.left_ms)))
+        return Reply(
+            200, _HEAD, encode(RedisKey(value, found.left_ms, isinstance(value, Elements)))
+        )
 
     async def store(self, request: Request, target: Target, query: str) -> Reply:
         """POST of keys of Redis clients. The value and the expiry of each are one write."""
@@ -108,8 +111,8 @@ class TransferRequests:
         [result] = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
-        if not result.number and isinstance(operation, Remove | SetText):
-            raise NotPresent("there is no such key, field or member")
+        if not result.number and isinstance(operation, Remove | RemoveElements | SetText):
+            raise NotPresent("there is no such key, field, member or element")
         return CHANGED
 
     def _parsed(self, target: Target, query: str) -> tuple[Parameters, float]:

@@ -42,6 +42,8 @@ _EDIT: Final = record(
     remove=of("A member to remove.", TEXT),
     member=of("A member of a sorted set; without `score` it is removed.", TEXT),
     score=of("The score of `member`.", {"type": "number"}),
+    append=of("A new element for the end of a list.", TEXT),
+    element=of("An element of a list; the first equal one is removed.", TEXT),
 )
 
 

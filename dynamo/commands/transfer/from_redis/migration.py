@@ -34,7 +34,7 @@ from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import many
-from dynamo.core.transfers import Limits, is_sorted_set
+from dynamo.core.transfers import Elements, Limits, is_sorted_set
 
 EXPIRY_SLACK_S: Final = 5.0
 """A TTL starts anew when its request arrives, so a key lives a little longer than it would have."""
@@ -189,6 +189,8 @@ class Migration:
             return TOO_LARGE
         if self._limits.level < 3 and is_sorted_set(held.value):
             return "a sorted set, which needs level 3 (`dynamo cluster upgrade`)"
+        if self._limits.level < 4 and isinstance(held.value, Elements):
+            return "a list, which needs level 4 (`dynamo cluster upgrade`)"
         return None
 
 

@@ -15,7 +15,7 @@ from redis.crc import key_slot
 from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
 from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, Server
 from dynamo.core.datatypes.updates import MEMBERS_MAX
-from dynamo.core.transfers import RedisValue
+from dynamo.core.transfers import Elements, RedisValue
 
 TOO_LARGE: Final = "larger than the nodes' object_bytes_max"
 
@@ -47,6 +47,7 @@ _TYPES: Final = {
     b"string": _Type("STRLEN", "GET"),
     b"hash": _Type("HLEN", "HGETALL"),
     b"set": _Type("SCARD", "SMEMBERS"),
+    b"list": _Type("LLEN", "LRANGE", ("0", "-1")),
     b"zset": _Type("ZCARD", "ZRANGE", ("0", "-1", "WITHSCORES")),
 }
 
@@ -235,6 +236,8 @@ def _value_of(kind: bytes, reply: object) -> RedisValue:
         return reply
     if kind == b"string" or not isinstance(reply, list):
         raise ValueError
+    if kind == b"list":
+        return Elements(reply)
     if kind == b"set":
         return sorted(reply)
     pairs = zip(reply[::2], reply[1::2], strict=True)

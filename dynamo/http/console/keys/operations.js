@@ -34,6 +34,10 @@ const OPERATIONS = {
     "Set a score": [["Member", "Score"], (member, score) => text({ member, score: +score })],
     "Remove a member": [["Member"], (member) => text({ member })],
   },
+  list: {
+    "Append an element": [["Text"], (append) => text({ append })],
+    "Remove an element": [["Text"], (element) => text({ element })],
+  },
   hash: {
     "Set a field": [["Field", "Text"], (field, set) => text({ field, set })],
     "Remove a field": [["Field"], (field) => text({ field })],
