@@ -91,6 +91,7 @@ class Forest:
             those that `source` finds.
         steps: the work since the last pause.
         progress: of long work, for the next attempt of a request.
+        searched: for a text, whether each chunk that was searched has it below it.
         has_paused: whether it has raised `Unfinished`.
     """
 
@@ -103,6 +104,7 @@ class Forest:
         self.made: dict[ChunkId, tuple[bytes, TrieChunk]] = {}
         self.steps = 0
         self.progress: dict[Hashable, Progress] = {}
+        self.searched: dict[bytes, dict[ChunkId, bool]] = {}
         self.has_paused = False
         self._calls: Counter[Hashable] | None = None
 

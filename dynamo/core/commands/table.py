@@ -3,7 +3,7 @@
 from operator import iand, ior, isub
 from typing import Final
 
-from dynamo.core.commands import collections, expiry, keys, pops, sorted_sets, strings
+from dynamo.core.commands import collections, expiry, keys, lists, pops, sorted_sets, strings
 from dynamo.core.commands.command import Caller, Row
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
 from dynamo.core.datatypes.content import Kind
@@ -100,5 +100,21 @@ ON_KEYS: Final[tuple[Row[Caller], ...]] = (
     Row("zrevrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=True)),
     Row("zrandmember", -2, _GET, collections.at_random(Kind.ZSET, b"WITHSCORES")),
     Row("zscan", -3, _GET, collections.scan(Kind.ZSET)),
-    *(row for row in pops.ROWS if "z" in row.name),
+    # lists
+    Row("lpush", -3, _PUT, lists.push(at_end=False)),
+    Row("rpush", -3, _PUT, lists.push(at_end=True)),
+    Row("lpushx", -3, _PUT, lists.push(at_end=False, only_if_present=True)),
+    Row("rpushx", -3, _PUT, lists.push(at_end=True, only_if_present=True)),
+    Row("lpop", -2, _GET + _PUT, lists.pop(from_end=False)),
+    Row("rpop", -2, _GET + _PUT, lists.pop(from_end=True)),
+    Row("linsert", 5, _PUT, lists.linsert),
+    Row("lset", 4, _PUT, lists.lset),
+    Row("lrem", 4, _PUT, lists.lrem),
+    Row("ltrim", 4, _PUT, lists.ltrim),
+    Row("llen", 2, _GET, collections.size(Kind.LIST)),
+    Row("lindex", 3, _GET, lists.lindex),
+    Row("lrange", 4, _GET, lists.lrange),
+    Row("lpos", -3, _GET, lists.lpos),
+    # pops that name several keys, or wait
+    *pops.ROWS,
 )

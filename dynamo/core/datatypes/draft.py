@@ -19,7 +19,8 @@ from dynamo.core.datatypes.content import (
     Score,
     Sketch,
 )
-from dynamo.core.datatypes.editor import PLAIN_OBJECT, Editor, Refused
+from dynamo.core.datatypes.editor import PLAIN_OBJECT, Refused
+from dynamo.core.datatypes.lists import ListEditor
 from dynamo.core.datatypes.members.chunked import is_chunked, maybe_claimed
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.members.selecting import select
@@ -33,6 +34,7 @@ from dynamo.core.datatypes.operations import (
     Delete,
     Increment,
     Keep,
+    ListOperation,
     Look,
     Observe,
     Operation,
@@ -50,7 +52,7 @@ from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_c
 from dynamo.core.expiry import NEVER_MS
 
 
-class Draft(Editor):
+class Draft(ListEditor):
     """An `Editor` that takes operations."""
 
     def saved(self) -> Callable[[], None]:
@@ -106,6 +108,8 @@ class Draft(Editor):
                 return self._add_scores(operation)
             case Trim():
                 return Result(self._trim(operation))
+            case ListOperation() | Pop(Kind.LIST):
+                return self._change_list(operation)
             case Pop():
                 return self._pop(operation)
             case Append(text):
@@ -165,6 +169,8 @@ class Draft(Editor):
         return Result(1, packed)
 
     def _restore(self, content: Content) -> None:
+        if content.kind is Kind.LIST:
+            self._require_ordered()
         if content.kind is Kind.OBJECT:
             raise Refused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         self.expired = []

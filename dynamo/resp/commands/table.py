@@ -121,10 +121,6 @@ _REFUSED: Final = {
     "watch unwatch renamenx smove": (
         "this store has no WATCH and no transactions across keys; use a script on one key"
     ),
-    "lpush rpush lpushx rpushx lpop rpop blpop brpop lmove blmove rpoplpush brpoplpush lmpop blmpop"
-    " llen lrange lindex linsert lpos lrem lset ltrim": (
-        "this store has no lists, since its replicas agree on no order; use a message broker"
-    ),
     "xadd xread xreadgroup xgroup xack xrange xrevrange xlen xdel xtrim xinfo xpending xclaim": (
         "this store has no streams, since its replicas agree on no order; use a message broker"
     ),

@@ -102,7 +102,21 @@ class AtRandom(_MemberQuery, frozen=True):
     seed: int
 
 
-MemberQuery: TypeAlias = ByName | InRange | RankOf | FromCursor | AtRandom
+class EqualTo(_MemberQuery, frozen=True):
+    """The ranks of the first `count` elements of a list that have this text; None for all.
+
+    Attributes:
+        is_reversed: it searches from the end.
+        within: it looks at so many elements; None for all.
+    """
+
+    text: bytes
+    is_reversed: bool = False
+    count: _Count | None = None
+    within: _Count | None = None
+
+
+MemberQuery: TypeAlias = ByName | InRange | RankOf | FromCursor | AtRandom | EqualTo
 
 
 class Selected(Struct, array_like=True, gc=False):
@@ -113,12 +127,14 @@ class Selected(Struct, array_like=True, gc=False):
         number: see each query.
         members: with their names. Those of a sorted set may have nothing but their scores.
         is_too_large: it would pass `SELECTED_MAX` or `SELECTED_BYTES_MAX`, and has no members.
+        ranks: see `EqualTo`.
     """
 
     size: int = 0
     number: int = 0
     members: list[tuple[bytes, Node]] = []
     is_too_large: bool = False
+    ranks: tuple[int, ...] = ()
 
     @property
     def names(self) -> list[bytes]:

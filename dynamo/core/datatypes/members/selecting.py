@@ -14,6 +14,7 @@ from dynamo.core.datatypes.members.queries import (
     SELECTED_MAX,
     AtRandom,
     ByName,
+    EqualTo,
     FromCursor,
     InRange,
     MemberQuery,
@@ -21,6 +22,7 @@ from dynamo.core.datatypes.members.queries import (
     Ranks,
     Selected,
 )
+from dynamo.core.datatypes.members.searching import equal_elements
 from dynamo.core.datatypes.versions import pack
 
 _MEMBER_STEPS: Final = 4
@@ -95,6 +97,9 @@ class Selector:
                 if type(root.children) is ChunkedMembers:
                     self.size_bytes = len(pack(selected))
                     root.children.forest.steps += _MEMBER_STEPS * len(selected.members)
+            case EqualTo():
+                selected.ranks = tuple(rank for rank, _ in equal_elements(root, query))
+                selected.is_too_large = len(selected.ranks) > SELECTED_MAX
             case AtRandom() if root.children:
                 return self._at_random(query)
         return ()

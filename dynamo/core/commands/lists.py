@@ -1,0 +1,149 @@
+"""Commands for one list. Those that name several keys or may wait are in `pops.py`."""
+
+from typing import Final
+
+from dynamo.core.commands.command import (
+    NOT_AN_INTEGER,
+    SYNTAX,
+    Caller,
+    Plan,
+    Planner,
+    Words,
+    count_to_pop,
+    if_present,
+    integer,
+    number_of,
+    on_key,
+    reading,
+    selecting,
+    wrong_count,
+)
+from dynamo.core.commands.pops import taken
+from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply
+from dynamo.core.datatypes.content import Kind, parse_number
+from dynamo.core.datatypes.members.queries import EqualTo, InRange, Ranks, Selected
+from dynamo.core.datatypes.operations import (
+    InsertElement,
+    KeepElements,
+    Outcome,
+    Pop,
+    PushElements,
+    RemoveElements,
+    SetElement,
+)
+
+_NO_KEY: Final = "ERR no such key"
+_RANK_ZERO: Final = (
+    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use"
+    " negative to start from the end of the list"
+)
+
+_pop_none = reading(Kind.LIST, lambda root, _: [] if root.exists else NO_ARRAY)
+
+
+def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
+    """LPUSH key element [element ...], and RPUSH, LPUSHX and RPUSHX."""
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        pushing = PushElements(tuple(words[2:]), at_end, only_if_present)
+        return on_key(caller, words[1], pushing, number_of)
+
+    return plan
+
+
+def pop(*, from_end: bool) -> Planner:
+    """LPOP key [count], and RPOP."""
+
+    def plan(caller: Caller, words: Words) -> Plan:
+        if len(words) > 3:
+            raise wrong_count(words[0].lower().decode())
+        if not (count := count_to_pop(words)):
+            return _pop_none(caller, words)
+
+        def render(outcome: Outcome) -> Reply:
+            texts = [text for (text,) in taken(outcome, from_end=from_end)]
+            return next(iter(texts), None) if len(words) == 2 else texts or NO_ARRAY
+
+        return on_key(caller, words[1], Pop(Kind.LIST, count, from_end), render)
+
+    return plan
+
+
+def lrange(caller: Caller, words: Words) -> Plan:
+    """LRANGE key start stop."""
+    query = InRange(Kind.LIST, Ranks(integer(words[2]), integer(words[3])))
+    return selecting(caller, words[1], query, _texts)
+
+
+def lindex(caller: Caller, words: Words) -> Plan:
+    """LINDEX key index."""
+    if (index := parse_number(words[2])) is None:
+        return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
+    query = InRange(Kind.LIST, Ranks(index, index))
+    return selecting(caller, words[1], query, lambda selected: next(iter(_texts(selected)), None))
+
+
+def _texts(selected: Selected) -> list[bytes]:
+    return [element.text for _, element in selected.members]
+
+
+def lpos(caller: Caller, words: Words) -> Plan:
+    """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]."""
+    said = _lpos_options(words[3:])
+    rank, count = said.get(b"RANK", 1), said.get(b"COUNT", 1)
+    skipped, within = abs(rank) - 1, said.get(b"MAXLEN") or None
+    query = EqualTo(Kind.LIST, words[2], rank < 0, skipped + count if count else None, within)
+
+    def render(selected: Selected) -> Reply:
+        ranks = [*selected.ranks[skipped:]]
+        return ranks if b"COUNT" in said else next(iter(ranks), None)
+
+    return selecting(caller, words[1], query, render)
+
+
+def _lpos_options(words: Words) -> dict[bytes, int]:
+    said = {}
+    for at in range(0, len(words), 2):
+        match [words[at].upper(), *words[at + 1 : at + 2]]:
+            case [b"RANK" as option, word]:
+                if not (number := integer(word)):
+                    raise Failure(_RANK_ZERO)
+            case [b"COUNT" | b"MAXLEN" as option, word]:
+                wrong = f"ERR {option.decode()} can't be negative"
+                if (number := integer(word, wrong)) < 0:
+                    raise Failure(wrong)
+            case _:
+                raise Failure(SYNTAX)
+        said[option] = number
+    return said
+
+
+def lset(caller: Caller, words: Words) -> Plan:
+    """LSET key index element."""
+    if (index := parse_number(words[2])) is None:
+        return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(caller, words)
+
+    def render(outcome: Outcome) -> Reply:
+        if outcome.number > 0:
+            return OK
+        return Failure("ERR index out of range" if outcome.number else _NO_KEY)
+
+    return on_key(caller, words[1], SetElement(index, words[3]), render)
+
+
+def linsert(caller: Caller, words: Words) -> Plan:
+    """LINSERT key BEFORE | AFTER pivot element."""
+    if (side := words[2].upper()) not in (b"BEFORE", b"AFTER"):
+        raise Failure(SYNTAX)
+    return on_key(caller, words[1], InsertElement(words[4], words[3], side == b"AFTER"), number_of)
+
+
+def lrem(caller: Caller, words: Words) -> Plan:
+    """LREM key count element."""
+    return on_key(caller, words[1], RemoveElements(words[3], integer(words[2])), number_of)
+
+
+def ltrim(caller: Caller, words: Words) -> Plan:
+    """LTRIM key start stop."""
+    keeping = KeepElements(Ranks(integer(words[2]), integer(words[3])))
+    return on_key(caller, words[1], keeping, lambda _: OK)

@@ -1,0 +1,144 @@
+"""Changes lists. Elements are the children of the root, and their names sort in their order.
+
+A name is a number of `POSITION_BYTES`, and a push takes the next one outwards. An element that is
+inserted between two others gets a fraction as further bytes, so no element is ever renamed.
+
+Concurrent pushes would take the same name, and concurrent pops the same element. So only an ordered
+update may change a list. Any update can read, expire or delete it.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from dynamo.core.datatypes.content import POSITION_BYTES, Kind, Node, Text
+from dynamo.core.datatypes.editor import Editor
+from dynamo.core.datatypes.members.order import MemberOrder
+from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo, Ranks
+from dynamo.core.datatypes.members.searching import equal_elements
+from dynamo.core.datatypes.operations import (
+    InsertElement,
+    KeepElements,
+    ListOperation,
+    Pop,
+    PushElements,
+    Remove,
+    RemoveElements,
+    Result,
+    Rotate,
+    SetElement,
+)
+from dynamo.core.datatypes.sorted_sets import packed
+from dynamo.errors import BadRequest
+
+NAME_BYTES_MAX: Final = 1024
+
+_POSITIONS: Final = range(256**POSITION_BYTES)
+_FIRST_POSITION: Final = 0x8888_8888_8888_8888  # its neighbours on both sides share their chunks
+_HALF: Final = b"\x80\0\0"
+_STRIDE: Final = 256
+
+_UNORDERED: Final = (
+    "a list can be changed only in a database that has strict majority quorums and is not shared"
+    " with another region, since replicas cannot merge lists; use another database"
+)
+_CROWDED: Final = "the list has no position left at this place; push its elements to a new list"
+
+
+class ListEditor(Editor):
+    """An `Editor` that knows lists."""
+
+    def _require_ordered(self) -> None:
+        if not self.moment.is_ordered:
+            raise BadRequest(_UNORDERED)
+
+    def _change_list(self, operation: ListOperation | Pop) -> Result:
+        self._require_ordered()
+        root = self._find(Kind.LIST)
+        match operation:
+            case PushElements(texts, at_end, only_if_present, length):
+                size = len(root.children)
+                if (size or not only_if_present) and length in (None, size):
+                    return Result(self._push(texts, at_end=at_end))
+            case _ if not root.children:
+                pass
+            case Pop():
+                return self._pop(operation)
+            case Rotate():
+                return self._rotate(operation)
+            case InsertElement():
+                return Result(self._insert(root, operation))
+            case SetElement(index, text):
+                if not -len(root.children) <= index < len(root.children):
+                    return Result(-1)
+                self._store({_name_at(self._list_order(), index): text})
+                return Result(1)
+            case RemoveElements(text, count):
+                return Result(self._remove_equal(root, text, count))
+            case KeepElements(span):
+                self._keep(span)
+        return Result()
+
+    def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
+        order, step, first = self._list_order(), 1 if at_end else -1, _FIRST_POSITION
+        if order:
+            first = int.from_bytes(_name_at(order, -1 if at_end else 0)[:POSITION_BYTES]) + step
+        if first + step * len(texts) not in _POSITIONS:
+            raise BadRequest(_CROWDED)
+        names = ((first + step * at).to_bytes(POSITION_BYTES) for at in range(len(texts)))
+        return len(order) + self._store(dict(zip(names, texts, strict=True)))
+
+    def _rotate(self, rotate: Rotate) -> Result:
+        """It pushes first, so that a list of one element keeps its expiry."""
+        name = _name_at(self._list_order(), -1 if rotate.from_end else 0)
+        element = self._find(Kind.LIST).children[name]
+        self._push([element.text], at_end=rotate.to_end)
+        return Result(self._remove(Remove(Kind.LIST, (name,))), packed(Kind.LIST, {name: element}))
+
+    def _insert(self, root: Node, insert: InsertElement) -> int:
+        if not (found := equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):
+            return -1
+        order, rank = self._list_order(), found[0].rank + insert.is_after
+        if rank in (0, len(order)):
+            return self._push([insert.text], at_end=rank > 0)
+        return len(order) + self._store({between(*order.names(rank - 1, rank + 1)): insert.text})
+
+    def _remove_equal(self, root: Node, text: bytes, count: int) -> int:
+        found = equal_elements(root, EqualTo(Kind.LIST, text, count < 0, abs(count) or None))
+        if len(found) > SELECTED_MAX:
+            raise BadRequest(f"one command removes at most {SELECTED_MAX} elements; give a count")
+        return self._remove(Remove(Kind.LIST, tuple(name for _, name in found)))
+
+    def _keep(self, span: Ranks) -> None:
+        order = self._list_order()
+        kept = span.among(len(order)) or range(0)
+        self._remove_ranks(Kind.LIST, order, range(kept.stop, len(order)))
+        self._remove_ranks(Kind.LIST, self._list_order(), range(kept.start))
+
+    def _store(self, texts: dict[bytes, bytes]) -> int:
+        nodes = {name: Node((Text(*self.dot, 0, text),)) for name, text in texts.items()}
+        return self._put(Kind.LIST, (), nodes)
+
+    def _list_order(self) -> MemberOrder:
+        return self._order(self._find(Kind.LIST), Kind.LIST)
+
+
+def _name_at(order: MemberOrder, index: int) -> bytes:
+    return next(order.members_from(index % len(order)))[0]
+
+
+def between(low: bytes, high: bytes) -> bytes:
+    """A name between two others.
+
+    It stays near the longer one, which was inserted later. So a run of insertions in one direction
+    needs three more bytes only every 32,768 times.
+
+    Raises:
+        BadRequest: thousands of insertions have each gone between the last two.
+    """
+    width = max(len(low), len(high))
+    first, last = (int.from_bytes(name.ljust(width, b"\0")) for name in (low, high))
+    if stride := min((last - first) // 2, _STRIDE):
+        return (first + stride if len(low) == width else last - stride).to_bytes(width)
+    if width >= NAME_BYTES_MAX:
+        raise BadRequest(_CROWDED)
+    return first.to_bytes(width) + _HALF

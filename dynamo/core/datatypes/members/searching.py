@@ -1,0 +1,90 @@
+"""Finds the elements of a list that equal a text.
+
+A long search pauses (`core/chunks/forest.py`). The forest remembers which chunks have no match
+below them, so the repeated request reads only those that have one, or have changed meanwhile.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref
+from dynamo.core.chunks.forest import Forest, Progress
+from dynamo.core.datatypes.content import Node
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member
+from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo
+
+_LEAF_STEPS: Final = 20
+_BYTES_PER_STEP: Final = 256
+
+
+class ElementAt(NamedTuple):
+    """An element that was found."""
+
+    rank: int
+    name: bytes
+
+
+def equal_elements(root: Node, query: EqualTo) -> list[ElementAt]:
+    """Those that a query asks for, in the order in which it meets them.
+
+    It stops at one more than `SELECTED_MAX`. Raises `Unfinished`, and what `Forest.load` raises.
+    """
+    children, step = root.children, -1 if query.is_reversed else 1
+    ranks = range(len(children))[::step][: query.within]
+    count = min(query.count or SELECTED_MAX + 1, SELECTED_MAX + 1)
+    if type(children) is ChunkedMembers:
+        forest, tries = children.forest, children.tries
+        search = _TrieSearch(forest, query.text, ranks, count)
+        key, progress = forest.progress_key(query), Progress([tries], tries)
+        progress.pauses = forest.progress.get(key, progress).pauses
+        forest.progress[key] = progress
+        if tries.members is not None:
+            forest.run(search.walk(tries.members), progress)
+        return search.found[:count]
+    names = sorted(children)
+    equal = (at for at in ranks if children[names[at]].text == query.text)
+    return [ElementAt(at, names[at]) for at in islice(equal, count)]
+
+
+class _TrieSearch:
+    """One attempt, which visits the leaves with these ranks until it has found enough."""
+
+    def __init__(self, forest: Forest, text: bytes, ranks: range, count: int) -> None:
+        self.found: list[ElementAt] = []
+        self._forest = forest
+        self._text = text
+        self._ranks = ranks
+        self._count = count
+        self._passed = 0
+        self._has_match = forest.searched.setdefault(text, {})
+
+    def walk(self, root: Ref) -> Iterator[None]:
+        """Yields after each leaf that no earlier attempt has read."""
+        has_match = self._has_match
+        # An inner chunk comes again after its children, with the number of matches before them.
+        waiting: list[Ref | tuple[ChunkId, int]] = [root]
+        while waiting and self._passed < len(self._ranks) and len(self.found) < self._count:
+            if not isinstance(ref := waiting.pop(), Ref):
+                has_match[ref[0]] = len(self.found) > ref[1]
+            elif has_match.get(ref.id) is False:
+                self._passed += ref.count
+            elif isinstance(chunk := self._forest.load(ref.id), LeafChunk):
+                is_new, has_match[ref.id] = ref.id not in has_match, self._read(chunk)
+                if is_new:
+                    self._forest.steps += _LEAF_STEPS + ref.size_bytes // _BYTES_PER_STEP
+                    yield
+            else:
+                waiting.append((ref.id, len(self.found)))
+                waiting += [*chunk.slots.values()][:: -self._ranks.step]
+
+    def _read(self, leaf: LeafChunk) -> bool:
+        text, ranks = self._text, self._ranks
+        equal = [
+            (at, name)
+            for at, (name, value) in enumerate([*leaf.items.items()][:: ranks.step], self._passed)
+            if text in value and decode_member(value).text == text
+        ]
+        self.found += [ElementAt(ranks[at], name) for at, name in equal if at < len(ranks)]
+        self._passed += len(leaf.items)
+        return bool(equal)

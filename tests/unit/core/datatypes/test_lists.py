@@ -1,0 +1,59 @@
+"""The names of inserted elements, and searches that pause."""
+
+from itertools import count
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.core.chunks.forest import ChunksInMemory, Forest, Unfinished
+from dynamo.core.datatypes.content import Kind, Node, Text
+from dynamo.core.datatypes.lists import between
+from dynamo.core.datatypes.members.chunked import in_chunks
+from dynamo.core.datatypes.members.queries import EqualTo
+from dynamo.core.datatypes.members.searching import equal_elements
+from dynamo.errors import BadRequest
+
+NEIGHBOURS = ((255).to_bytes(8), (256).to_bytes(8))
+
+
+def inserted(places):
+    names = [*NEIGHBOURS]
+    for place in places:
+        at = place % (len(names) - 1) + 1
+        names.insert(at, between(names[at - 1], names[at]))
+    return names
+
+
+def element(text):
+    return Node((Text(b"a" * 8, 1, 0, text),))
+
+
+@given(st.lists(st.integers(-3, 40)))
+def test_names_sort_as_they_were_inserted(places):
+    assert (names := inserted(places)) == sorted(set(names))
+
+
+@pytest.mark.parametrize("place", [0, -1])
+def test_a_run_of_insertions_keeps_names_short(place):
+    assert max(map(len, inserted([place] * 5000))) == 11
+
+
+def test_halving_one_gap_ends_with_a_refusal():
+    assert (names := inserted(at // 2 for at in range(3000))) == sorted(set(names))
+    with pytest.raises(BadRequest):
+        inserted(at // 2 for at in count())
+
+
+def test_a_long_search_pauses_and_then_sees_what_has_changed():
+    forest, query = Forest(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
+    children = {at.to_bytes(8): element(b"%d" % at) for at in range(2000)}
+    root = Node((), in_chunks(children, Kind.LIST, forest))
+    forest.begin_attempt()
+    with pytest.raises(Unfinished) as paused:
+        equal_elements(root, query)
+    assert len([*paused.value.slices]) > 3
+    del root.children[(0).to_bytes(8)]
+    root.children[(7).to_bytes(8)] = element(b"1900")
+    forest.begin_attempt()
+    assert [one.rank for one in equal_elements(root, query)] == [6, 1899]
