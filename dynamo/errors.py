@@ -28,6 +28,7 @@
         |   `-- ChunksMissing    it lacks a part of a large collection
         |-- PlacementPassed      a replica knows a newer placement of the key (definite)
         |-- PlacementAhead       a replica does not know the placement yet (definite)
+        |-- Outranked            another node has begun to coordinate the key (definite)
         |-- Overloaded           a limit was reached, nothing was tried (definite)
         |-- QuorumError          too few replicas answered: `needed`, `got`
         |   `-- OutOfSpace       too few had free space; to repeat the write does not help
@@ -249,6 +250,20 @@ class PlacementAhead(RequestError):
     """The request was made with a placement that the asked node does not know yet."""
 
     definite = True
+
+
+class Outranked(RequestError):
+    """A replica has promised a higher ballot than that of a read or write.
+
+    Attributes:
+        node: that replica, if it is known.
+    """
+
+    definite = True
+
+    def __init__(self, text: str = "the key's coordinator is changing", node: str = "") -> None:
+        super().__init__(text)
+        self.node = node
 
 
 class Overloaded(RequestError):

@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import Operations, Step, failure_of
+from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import Eviction
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import LOOK, Delete, Outcome, Restore
@@ -18,7 +19,7 @@ from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
 from dynamo.node.reports.shared import Shared
 
-DATABASES: Final = keyspace.DATABASES
+DATABASES: Final = property_settings.DATABASES
 
 _NAME_BYTES: Final = 48  # of a name in a list, besides its own
 

@@ -17,10 +17,11 @@ from dynamo.core.datatypes.operations import (
     Operation,
     Refusal,
     Result,
-    SetText,
     Update,
     changes_a_list,
     feature_of_level_3,
+    names_an_instant,
+    only_overwrites,
     touch_from_now,
 )
 from dynamo.core.ids import Key, encode_key
@@ -185,11 +186,7 @@ def _quorums(properties: Properties, asked: RequestOptions) -> tuple[ReadQuorum,
 
 def _only_overwrites(operation: Operation, level: int) -> bool:
     """At level 2 an expiry is lost beside a concurrent update, so it has to be ordered."""
-    return (
-        type(operation) is SetText
-        and not (operation.only_if or operation.keeps_expiry or operation.returns_old)
-        and (level >= 3 or operation.expires_at_ms is None)
-    )
+    return only_overwrites(operation) and (level >= 3 or not names_an_instant(operation))
 
 
 def _raise_refusal(applied: Applied) -> None:

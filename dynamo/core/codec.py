@@ -53,12 +53,16 @@ STATE_ENTRIES_MAX = 2**21
 
 _STATE_OF_LEVEL_4: Final = 0x95  # begins it (`datatypes/versions.py`)
 
+STAMPED: Final = 0xC4
+"""Begins the state of a data type that has a stamp. The stamp's length and the stamp follow."""
+
 UNDECIDED: Final = -1
 """From `written_death_ms`: siblings may change each other's expiry, so they must be decoded."""
 
 VIEWED_BYTES_MIN: Final = 2**20
 """A value of this size is decoded as a view. To copy 40 MB takes 30 ms."""
 
+_MAY_END_OTHERS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
 _COUNTER_MAX = 2**63  # in states from peers: half of the 64-bit range stays free for new dots
 _WHOLE, _HEADS = b"\x01", b"\x02"  # versions of contexts
@@ -274,7 +278,7 @@ def written_death_ms(encoded: bytes) -> int | None:
                 )
                 if deleted and kind == TOUCH_TYPE:
                     return UNDECIDED
-                may_end |= state_bytes > 0 and encoded[at + 8 + head] == _STATE_OF_LEVEL_4
+                may_end |= state_bytes > 0 and encoded[at + 8 + head] in _MAY_END_OTHERS
                 if not deleted and at_ms is None:
                     is_lasting = True
                 elif not deleted and at_ms is not None:
@@ -291,6 +295,34 @@ def written_death_ms(encoded: bytes) -> int | None:
     if may_end and count > 1 and (is_lasting or latest_ms):  # one may have ended the others
         return UNDECIDED
     return (UNDECIDED if is_typed else None) if is_lasting else latest_ms
+
+
+def stamps_in(encoded: bytes) -> list[bytes]:
+    """The `stamp_of` each value in encoded siblings. Never raises."""
+    found, end = [], len(encoded)
+    try:
+        at: int = _U32_BYTES + _length_at(encoded)[0] if encoded else 0
+        while at < end:
+            found.append(stamp_of(encoded, at + _U32_BYTES))
+            at += _U32_BYTES + _length_at(encoded, at)[0]
+    except struct.error:
+        pass
+    return found
+
+
+def stamp_of(value: Encoded, at: int = 0) -> bytes:
+    """The stamp (`stamps.py`) of the encoded value that begins at `at`, or b"". Never raises."""
+    try:
+        head = at + _U32_BYTES
+        state: int = head + _length_at(value, at)[0]
+        if value[head] != _LONG or value[state] != STAMPED:
+            return b""
+        # The head's last number is the length of the state. If that is 0, these bytes are a body.
+        if not (value[state - 2] or _decode_head(bytes(value[head:state]))[-2]):
+            return b""
+        return bytes(value[state + 2 : state + 2 + value[state + 1]])
+    except (struct.error, IndexError, CodecError):
+        return b""
 
 
 def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:

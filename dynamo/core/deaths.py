@@ -1,6 +1,6 @@
 """From when a stored state shows nothing, whatever the bucket, and what has to remain of it."""
 
-from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, written_death_ms
+from dynamo.core.codec import UNDECIDED, decode_siblings, encode_value, stamps_in, written_death_ms
 from dynamo.core.datatypes.join import lives_of, values_of, versions_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
@@ -21,6 +21,8 @@ def death_ms(encoded: bytes) -> int | None:
     try:
         values = values_of(decode_siblings(encoded))
         instants = [value.expires_at_ms for value in values if not value.deleted]
+        if any(stamps_in(encoded)):
+            instants.append(1)  # a tombstone may outrank a value
         may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
         if may_have_no_say or (instants and any(map(ended_by, values))):
             # A sibling without an expiry may have no say in that of its key, or have been ended.
@@ -58,7 +60,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     It has the time of the newest of them. So where the newest value is shown, it hides the
     concurrent ones that they hid, and no others. That of a data type has seen all their entries,
     so a concurrent update brings back none, whether they had it or had removed it. It also repeats
-    what deletes have ended (`datatypes/merging/deletes.py`).
+    what deletes have ended (`datatypes/merging/deletes.py`), and the stamp if they have one.
 
     If it `wins`, which needs level 4, it also ends the concurrent versions of a data type, unless
     their key was made anew later. Only so does it hide an older text that it has not seen.
@@ -70,6 +72,8 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     at_ms = max((value.modified_at_ms for value in values), default=0)
     if versions := versions_of(values):
         ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
-        version = Version(state.seen(), level=4 if ended else 2, ended=ended)
+        stamps = {version.stamp for version in versions}
+        stamp = stamps.pop() if len(stamps) == 1 and len(versions) == len(values) else b""
+        version = Version(state.seen(), level=4 if ended else 2, ended=ended, stamp=stamp)
         return encode_value(to_value(version, at_ms))
     return encode_value(Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True))

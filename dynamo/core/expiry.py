@@ -15,11 +15,13 @@ that gives other instants to some dots:
 import struct
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from itertools import compress
 from typing import Final
 
-from dynamo.core.codec import decode_value, is_of_level_2
+from dynamo.core.codec import decode_value, is_of_level_2, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
-from dynamo.core.siblings import Context, Siblings
+from dynamo.core.siblings import Context, Encoded, Siblings
+from dynamo.core.stamps import counting
 from dynamo.core.values import Value
 from dynamo.errors import CodecError
 
@@ -31,14 +33,14 @@ _INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
 def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the instants that its touches give them.
 
-    Of concurrent touches the longer one counts.
+    Of concurrent touches the longer one counts. Values that a higher stamp outranks are left out.
 
     Raises:
         CodecError: a stored value is malformed.
     """
     values: list[tuple[Dot, Value]] = []
     touched: dict[Dot, int] = {}
-    for dot, encoded in state.dots():
+    for dot, encoded in _counting(state.dots()):
         value = decode_value(encoded)
         if not value.is_touch:
             values.append((dot, value))
@@ -50,6 +52,13 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     return [
         (dot, _until(value, touched[dot]) if dot in touched else value) for dot, value in values
     ]
+
+
+def _counting(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
+    if len(siblings) < 2:
+        return siblings
+    stamps = [stamp_of(value) for _, value in siblings]
+    return [*compress(siblings, map(counting(stamps).__contains__, stamps))]
 
 
 def _until(value: Value, at_ms: int) -> Value:

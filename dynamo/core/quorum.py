@@ -80,3 +80,8 @@ class ReadQuorum:
 def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether each such read asks a replica that has acknowledged each such write."""
     return not write.sloppy and read.r + write.needed > write.n
+
+
+def are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
+    """Whether any two such requests have a primary in common."""
+    return 2 * min(read.r, write.needed) > write.n and not write.sloppy

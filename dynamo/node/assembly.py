@@ -22,6 +22,7 @@ from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.holdings import Hints
+from dynamo.node.calls import Send
 from dynamo.node.chunks.answers import ChunkAnswers
 from dynamo.node.chunks.copier import ChunkCopier
 from dynamo.node.coverage.dumping import Dumping
@@ -49,6 +50,9 @@ from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.upgrade import Upgrade
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.ordering.terms import Terms
 from dynamo.node.part import Part
 from dynamo.node.peers.chunked_puts import ChunkedPuts
 from dynamo.node.peers.dispatch import Dispatch
@@ -104,6 +108,8 @@ class Assembly(ABC):
         cluster_ms: the time by which values expire; a majority corrects a wrong wall clock.
         stopwatch_s: an exact clock in seconds, for latencies.
         coordinator: coordinates reads and writes.
+        modes: says which updates are ordered.
+        terms: the partitions whose ordered updates this node coordinates.
         scripting: runs scripts.
         waiters: the clients that wait in a blocking pop.
         listing: lists keys and buckets.
@@ -172,6 +178,8 @@ class Assembly(ABC):
         self.cluster_ms = self.time.now_ms
         self._memory = FactStore(engine, self.view.facts)
         self.stores = Stores(self.view, engine, rng, self._loop.time, wall_ms, config)
+        self.modes = UpdateModes(self.view, level_lock, self.stores.objects.minter.renew)
+        self.terms = self._make_terms(level_lock, lambda *request: self.dispatch.send(*request))
         self.replica = self._make_replica()
         self._marks = Marks(
             self.view,
@@ -205,6 +213,7 @@ class Assembly(ABC):
             self.witnesses,
             self.replica.fetcher,
             self.replica.space,
+            self.terms.acceptor,
         )
         self.chunks = self._make_chunk_copier()
         self._send = ChunkedPuts(
@@ -264,6 +273,8 @@ class Assembly(ABC):
             self._make_batch_answers(),
             ChunkAnswers(self.replica),
             self.chunks,
+            self.terms,
+            self.terms.acceptor,
             self.links,
             self._epochs,
             *self.elasticity.parts,
@@ -323,6 +334,17 @@ class Assembly(ABC):
         )
         return ClusterView(me, self.cluster.partitions, properties)
 
+    def _make_terms(self, level_lock: LevelLock, send: Send) -> Terms:
+        stores = self.stores
+        return Terms(
+            self.view,
+            Acceptor(self.view, stores.promises, stores.refill, level_lock, send),
+            send,
+            self.time.passed_ms,
+            cluster_name=self.cluster.name,
+            drawn=stores.objects.minter.actor,
+        )
+
     def _make_replica(self) -> Replica:
         return Replica(
             self.stores.objects,
@@ -332,6 +354,7 @@ class Assembly(ABC):
             self.cluster_ms,
             partitions=self.cluster.partitions,
             refill=self.stores.refill,
+            acceptor=self.terms.acceptor,
         )
 
     def _make_batch_answers(self) -> BatchAnswers:
@@ -412,6 +435,7 @@ class Assembly(ABC):
             has_witnesses=lambda: self.witnesses.are_enough,
             on_founding=self.upgrade.found,
             planner=planner,
+            acceptor=self.terms.acceptor,
         )
 
     def _make_restore(self, backup: Backup | None) -> Restore:
@@ -488,6 +512,8 @@ class Assembly(ABC):
             time=self.time,
             replica=self.replica,
             epochs=self._epochs,
+            modes=self.modes,
+            terms=self.terms,
             send=batches.send,
             counters=self.stats.counters,
             stopwatch_s=self.stopwatch_s,

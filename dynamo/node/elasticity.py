@@ -22,6 +22,7 @@ from dynamo.node.host import Host
 from dynamo.node.maintenance import Maintenance
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publishing import Publisher
+from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Part
 from dynamo.node.placement.leaving import Leaving
 from dynamo.node.placement.planner import Planner
@@ -73,6 +74,7 @@ class Elasticity:
         has_witnesses: Callable[[], bool],
         on_founding: Callable[[int, bool], Awaitable[None]],
         planner: Planner,
+        acceptor: Acceptor,
     ) -> None:
         send, counters, rng, clock_s = host.send, host.counters, host.rng, host.clock_s
         self._view = view
@@ -105,6 +107,7 @@ class Elasticity:
             pulling,
             streaming,
             budget,
+            acceptor,
             send,
             call_timeout_s=timeout_s,
         )

@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable, Sequence
 
 from dynamo.config import NodeConfig
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.codec import decode_siblings
 from dynamo.core.figures import Count, Figure, Gauge
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
@@ -21,11 +22,13 @@ from dynamo.node.tombstones.watch import Watch
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
+from dynamo.storage.promises import PromiseStore
 from dynamo.storage.terms import TermIndex
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import Trees
 
 _DEFAULT_BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"")
+_OF_REDIS = b"%c%b" % (len(REDIS_TYPE), REDIS_TYPE)
 
 
 class Stores(Part):
@@ -37,6 +40,7 @@ class Stores(Part):
         trees: the hash trees over its copies.
         terms: the secondary indexes of its copies.
         deleted: the list of its copies that are tombstones.
+        promises: what it has promised to the coordinators of ordered updates.
         watch: records when values were removed.
         refill: whether the data is complete again after the disk was lost.
         inflow: whether missing data is arriving in bulk.
@@ -76,7 +80,8 @@ class Stores(Part):
         self.deleted = TombstoneStore(engine, partition_of, wall_ms, on_gone=self.watch.removed)
         self.trees = Trees(engine, view.ring.partitions, partition_of, self._n_of)
         self.terms = TermIndex(engine)
-        companions = self.deleted, self.trees, self.terms
+        self.promises = PromiseStore(engine, view.ring.partitions, _OF_REDIS)
+        companions = self.deleted, self.trees, self.terms, self.promises
         self.objects = ObjectStore(engine, partition_of, rng, companions)
         self.hints = HintStore(
             engine,

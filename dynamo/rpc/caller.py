@@ -184,7 +184,9 @@ class Caller(Connection):
         now_s = self._loop.time()
         sent_ms = int((now_s - self._hello_s) * 1000)
         try:
-            frame = self._encoder.request(call_id, request, int(timeout_s * 1000) or 1, sent_ms)
+            frame = self._encoder.request(
+                call_id, request, int(timeout_s * 1000) or 1, sent_ms, self._level_max == 1
+            )
         except BadRequest as error:
             # The traceback would keep the large request in memory as long as the error exists.
             self._loop.call_soon(self._deliver, on_reply, error.with_traceback(None))

@@ -18,6 +18,7 @@ from dynamo.errors import (
     NoRoom,
     NotReady,
     OutOfSpace,
+    Outranked,
     Overloaded,
     PlacementAhead,
     PlacementPassed,
@@ -50,6 +51,7 @@ class FailureCode(enum.IntEnum):
     HINTS_FULL = 13
     OUT_OF_SPACE = 14
     CHUNKS_MISSING = 15
+    OUTRANKED = 20
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -70,6 +72,7 @@ _CODES: dict[type, FailureCode] = {
     NoRoom: FailureCode.NO_ROOM,
     HintsFull: FailureCode.HINTS_FULL,
     OutOfSpace: FailureCode.OUT_OF_SPACE,
+    Outranked: FailureCode.OUTRANKED,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -86,6 +89,7 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.PLACEMENT_AHEAD: PlacementAhead,
     FailureCode.NO_ROOM: NoRoom,
     FailureCode.HINTS_FULL: HintsFull,
+    FailureCode.OUTRANKED: Outranked,
 }
 
 

@@ -134,13 +134,23 @@ class Encoder:
     def __init__(self, frame_bytes_max: int) -> None:
         self._frame_bytes_max = frame_bytes_max
 
-    def request(self, call_id: int, request: Request[Any], timeout_ms: int, sent_ms: int) -> bytes:
-        """The frame of a request.
+    def request(
+        self,
+        call_id: int,
+        request: Request[Any],
+        timeout_ms: int,
+        sent_ms: int,
+        is_level_1: bool = False,
+    ) -> bytes:
+        """The frame of a request, perhaps for a program that knows only level 1.
 
         Raises:
             BadRequest: the request is too large.
         """
-        body = _encode((call_id, request.wire_number, timeout_ms, sent_ms, request))
+        fields: object = request
+        if is_level_1 and request.added:
+            fields = msgspec.structs.astuple(request)[: -request.added]
+        body = _encode((call_id, request.wire_number, timeout_ms, sent_ms, fields))
         if len(body) > _SMALL_BYTES:
             self._check(body, request)
         return _SIZE.pack(len(body)) + body

@@ -4,11 +4,13 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.property_rules import DEFAULTS, coerced, complete_type, contradictions
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.errors import ConfigError
 
 REDIS_TYPE: Final = b"redis"
 """The built-in type whose buckets are the databases of Redis clients."""
+
+DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 
 class InitialProperties(NamedTuple):

@@ -1,6 +1,7 @@
 """A script on one key: its commands are applied to one draft, which is stored as one write.
 
-Nothing declares what a script is for, so its promise follows from the operations that it makes.
+In a strict database it is ordered, and needs nothing more. Where updates merge, nothing declares
+what a script is for, so its promise follows from the operations that it makes.
 
 1. Its first operation depends on nothing in the key. It is what it would be as a command.
 2. Increments and expiries commute. As long as it has made no others, it is a counter's update. If
@@ -171,7 +172,7 @@ class _Caller:
         may_decide = draft.claims_texts and not self._only_counts
         outcome: Outcome = Seen(draft.content, draft.moment.now_ms)
         if type(operation) is not Look:
-            if may_decide and not self.has_decided:
+            if may_decide and not (self.has_decided or draft.moment.is_ordered):
                 self._require_no_rivals()
             self.undo = self.undo or draft.saved()
             was_changed, draft.is_changed = draft.is_changed, False

@@ -154,7 +154,7 @@ class Draft(ListEditor):
         old, at_ms = self.content, self._instant_ms(setting)
         if setting.only_if == ("present" if old is None else "missing"):
             return Result(0, packed)
-        is_claim = setting.only_if == "missing"
+        is_claim = setting.only_if == "missing" and not self.moment.is_ordered
         if is_claim and at_ms is not None and at_ms <= self.moment.now_ms:
             return Result(0, packed)  # it would store nothing, so any number of clients would win
         root = Node((self._text(setting.text, old.root if old else Node(), is_claim=is_claim),))

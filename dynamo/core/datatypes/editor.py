@@ -118,7 +118,8 @@ class Editor:
     def _text(self, text: bytes, old: Node, *, is_claim: bool = False) -> Text:
         """A text that is later than the one it replaces, and so than those which that one hid."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
-        made = Claim if (is_claim or self.claims_texts) and self.moment.level >= 3 else Text
+        is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
+        made = Claim if is_claim and self.moment.level >= 3 else Text
         self.has_claims |= made is Claim
         # A claim dates from its read. A loser that was delayed then outranks no later claim.
         at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.ids import Actor
+from dynamo.core.stamps import Stamping
 
 
 class Moment(NamedTuple):
@@ -22,6 +23,7 @@ class Moment(NamedTuple):
         is_space_short: a delete must free space, so it records no reset (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
         forest: the chunks of the key; None where it can have none.
+        stamping: its place in that order.
     """
 
     now_ms: int
@@ -32,4 +34,5 @@ class Moment(NamedTuple):
     is_remote: Callable[[Actor], bool] = lambda _actor: False
     is_space_short: bool = False
     is_ordered: bool = False
+    stamping: Stamping | None = None
     forest: Forest | None = None

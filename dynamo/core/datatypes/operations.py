@@ -380,6 +380,13 @@ def names_an_instant(operation: Operation) -> bool:
     return type(operation) is Script
 
 
+def only_overwrites(operation: Operation) -> bool:
+    """Whether this is a plain SET, whose effect and result depend on nothing in its key."""
+    return type(operation) is SetText and not (
+        operation.only_if or operation.keeps_expiry or operation.returns_old
+    )
+
+
 def has_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:

@@ -12,12 +12,13 @@ acknowledged any more. To drop it sooner would let one node's view of the time d
 """
 
 from collections.abc import Callable, Sequence
+from functools import reduce
 from operator import attrgetter
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.codec import encode_value
-from dynamo.core.datatypes.content import Content, Ending
+from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import content_of, lives_of, object_in, values_of, versions_of
 from dynamo.core.datatypes.members import forms
@@ -31,6 +32,7 @@ from dynamo.core.datatypes.operations import (
     Delete,
     Result,
     Script,
+    Take,
     Update,
     feature_of_level_3,
     has_one_winner,
@@ -83,6 +85,8 @@ class Updated(NamedTuple):
         has_won: an operation with one winner succeeded, as far as this state can tell.
         confirm: what to write if it has really won; None if it has made no claim.
         due_ms: it extends a life or makes a claim, and must not be acknowledged after this instant.
+        is_changed: False also if the same content has only got a new stamp.
+        is_stamped: the state has the stamp of this update.
     """
 
     state: Siblings
@@ -90,6 +94,8 @@ class Updated(NamedTuple):
     has_won: bool = False
     confirm: Confirm | None = None
     due_ms: int | None = None
+    is_changed: bool = False
+    is_stamped: bool = False
 
 
 def state_after_update(
@@ -133,15 +139,18 @@ def state_after_update(
     draft.is_changed = len(values) > 1 and moment.forest is not None and moment.forest.has_paused
     results = _results(draft, update, bytes_max, run_script)
     if update.is_atomic and results and results[-1].refusal is not None:
-        return Updated(state, results[-1:] * len(update.operations))
-    # A delete always leaves a tombstone, also of values of which nothing is shown.
-    if not draft.is_changed and (
-        Delete() not in update.operations or all(before.deleted for before in values)
-    ):
+        results = results[-1:] * len(update.operations)
+        if moment.stamping is None:
+            return Updated(state, results)
+        unchanged = state_after_update(state, actor, floor, Update(()), moment, bytes_max)
+        return unchanged._replace(results=results)
+    if not (draft.is_changed or found.is_written_anyway(draft, update)):
         return Updated(state, results)
-    seen, new = {**replaced, actor: dot.counter}, draft.content
+    is_stamped, new = moment.stamping is not None, draft.content
     if new is not None and len(new.root.children) > max(MEMBERS_MAX, old_count):
         _check_growth(old_count, len(new.root.children), moment)
+    is_changed = draft.is_changed or not is_stamped
+    seen = {**replaced, actor: dot.counter} if is_changed else found.seen
     value = found.replacement(draft, seen, bytes_max)
     if new is not None and type(new.root.children) is ChunkedMembers:
         _check_member(new.root.children.grown, bytes_max)
@@ -155,9 +164,10 @@ def state_after_update(
         due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
     after = state.write(actor, encode_value(value), replaced, floor)
     has_won = False
-    for operation, result in zip(update.operations, results, strict=True):
-        has_won = has_won or (result.number > 0 and has_one_winner(operation))
-    return Updated(after, results, has_won and update.confirms, confirm, due_ms)
+    if update.confirms and not moment.is_ordered:
+        for operation, result in zip(update.operations, results, strict=True):
+            has_won = has_won or (result.number > 0 and has_one_winner(operation))
+    return Updated(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
 
 
 class _Found:
@@ -174,11 +184,12 @@ class _Found:
     ending: Ending | None = None
     named: Context = MappingProxyType({})
     _overlay: Overlay | None = None
-    _versions: Sequence[Version] = ()
+    _has_expired = False
     _resetting: resets.Resetting | None = None
 
     def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
-        versions = versions_of(values, moment.forest)
+        self._values = values
+        self._versions = versions = versions_of(values, moment.forest)
         level = max([moment.level, *[one.level for one in versions]])  # others may know it first
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that was asked knows it
@@ -191,7 +202,9 @@ class _Found:
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # it changes each life by itself
         self.expired = []
-        if len(lives) > len(shown):
+        if moment.is_ordered:  # no update that extends an expired life can come after this one
+            self._has_expired = len(lives) > len(shown)
+        elif len(lives) > len(shown):
             self.expired = [life for life in lives if not any(life is one for one in shown)]
         # No operation has joined a plain object, so only those that replace any kind may drop it.
         if len(versions) < len(values) and (plain := object_in(values, moment.now_ms)):
@@ -201,13 +214,31 @@ class _Found:
             self._overlay = overlay = Overlay(shown)
             self.content, self.ending = overlay.content, overlay.ending
 
+    @property
+    def seen(self) -> Context:
+        """The dots up to the last change of the key. A new stamp for the same content adds none."""
+        return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
+
+    def is_written_anyway(self, draft: Draft, update: Update) -> bool:
+        """Whether an update that has changed nothing writes a value."""
+        if (stamping := self.moment.stamping) is None:
+            # A delete always leaves a tombstone, also of values of which nothing is shown.
+            return Delete() in update.operations and not all(one.deleted for one in self._values)
+        if self.content is not None and self.content.kind is Kind.OBJECT:
+            return False
+        deletes = draft.has_deleted or Take() in update.operations
+        if not self._values:
+            return deletes and not self.moment.is_space_short
+        return self._has_expired or not stamping.can_keep_base(deletes=deletes)
+
     def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:
         """The value that replaces all siblings. If it is too large, it has only what is shown."""
         moment, level = self.moment, self.moment.level
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
             shown = self._overlay.apart(draft.content, LIVES_MAX - 1)
-        whole = least = Version(seen, shown, level)
+        stamp = b"" if moment.stamping is None else moment.stamping.stamp
+        whole = least = Version(seen, shown, level, stamp=stamp)
         if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
             surplus = max(len(kept) + len(shown) - LIVES_MAX, 0)
             del kept[1 : 1 + surplus]  # the other side of a split has the oldest too

@@ -8,7 +8,8 @@
             the resets
 
 Both are MessagePack. The value expires with the last of its lives. A tombstone has no body, and
-below level 4 it has the state of level 2.
+below level 4 it has the state of level 2. In a strict database at level 4, the state follows a
+stamp (`core/stamps.py`).
 
 The body of a large collection is a head (`core/chunks/heads.py`).
 
@@ -16,12 +17,14 @@ A value without `datatype_state` is a plain object, whatever its bucket and its 
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from dynamo.core.chunks.forest import Forest
 from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, split_head
+from dynamo.core.codec import STAMPED
 from dynamo.core.datatypes.content import Content, FloatRun, Node, Run
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.ids import Actor
@@ -98,6 +101,7 @@ class Version(NamedTuple):
         origins: of its key; None below level 4, and in a tombstone.
         ended: the origins that deletes have ended.
         resets: of runs that another replica may have continued (`merging/resets.py`).
+        stamp: its place in the order of its key; b"" if it merges with all concurrent versions.
     """
 
     seen: Context
@@ -107,11 +111,12 @@ class Version(NamedTuple):
     origins: Origins | None = None
     ended: Origins | None = None
     resets: Sequence[Reset] = ()
+    stamp: bytes = b""
 
 
 def to_value(version: Version, now_ms: int) -> Value:
     """The value to store."""
-    seen, lives, level, _, origins, ended, resets = version
+    seen, lives, level, _, origins, ended, resets, stamp = version
     first_ms = last_ms = lives[0].expires_at_ms if lives else None
     if len(lives) > 1:
         first_ms, last_ms = (end(lives, key=_end_ms).expires_at_ms for end in (min, max))
@@ -126,7 +131,8 @@ def to_value(version: Version, now_ms: int) -> Value:
             break
     else:
         body, form = pack(lives if level >= 3 else lives[-1]) if lives else b"", ""
-    return make_value(body, form, "", (), (), (), now_ms, last_ms, pack(state), not lives)
+    packed = pack(stamp) + pack(state) if stamp else pack(state)
+    return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not lives)
 
 
 def to_version(value: Value, forest: Forest | None = None) -> Version:
@@ -135,7 +141,7 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
     Raises:
         CodecError: the value is none of a data type.
     """
-    state, level, at_ms = value.datatype_state, level_of(value), value.modified_at_ms
+    (stamp, level, state), at_ms = _parts_of(value), value.modified_at_ms
     lives: list[Content] = []
     if not value.deleted:
         if value.content_type == CHUNKED:
@@ -146,14 +152,29 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
         last.expires_at_ms = value.expires_at_ms  # a touch of the object may have moved it
     if level >= 4:
         seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
-        return Version(seen, lives, level, at_ms, origins, ended, resets)
+        return Version(seen, lives, level, at_ms, origins, ended, resets, stamp)
     seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
-    return Version(seen, lives, level, at_ms)
+    return Version(seen, lives, level, at_ms, None, None, (), stamp)
+
+
+def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
+    """The stamp of a value, the level of its state, and that state."""
+    stamp, state = b"", value.datatype_state
+    if len(state) > 1 and state[0] == STAMPED:
+        end = 2 + state[1]
+        stamp, state = state[2:end], state[end:]
+    return stamp, _LEVEL_BY_FIRST_BYTE.get(state[:1], 2), state
+
+
+def without_stamp(value: Value) -> Value:
+    """The same value as one that merges."""
+    return replace(value, datatype_state=_parts_of(value)[2])
 
 
 def level_of(value: Value) -> int:
     """The level of a cluster that can store this value of a data type."""
-    return _LEVEL_BY_FIRST_BYTE.get(value.datatype_state[:1], 2)
+    stamp, level, _ = _parts_of(value)
+    return 4 if stamp else level
 
 
 def first_expiry_ms(value: Value) -> int | None:
@@ -162,9 +183,10 @@ def first_expiry_ms(value: Value) -> int | None:
     Raises:
         CodecError: the value is malformed.
     """
-    if value.deleted or (level := level_of(value)) < 3:
+    _, level, state = _parts_of(value)
+    if value.deleted or level < 3:
         return None if value.deleted else value.expires_at_ms
-    return (_unpack_state if level == 3 else _unpack_state_of_level_4)(value.datatype_state)[1]
+    return (_unpack_state if level == 3 else _unpack_state_of_level_4)(state)[1]
 
 
 def ended_by(value: Value) -> Origins | None:
@@ -173,7 +195,8 @@ def ended_by(value: Value) -> Origins | None:
     Raises:
         CodecError: the value is malformed.
     """
-    return _unpack_state_of_level_4(value.datatype_state)[3] if level_of(value) >= 4 else None
+    _, level, state = _parts_of(value)
+    return _unpack_state_of_level_4(state)[3] if level >= 4 else None
 
 
 def resets_of(value: Value) -> Sequence[Reset]:
@@ -182,7 +205,8 @@ def resets_of(value: Value) -> Sequence[Reset]:
     Raises:
         CodecError: the value is malformed.
     """
-    return _unpack_state_of_level_4(value.datatype_state)[4] if level_of(value) >= 4 else ()
+    _, level, state = _parts_of(value)
+    return _unpack_state_of_level_4(state)[4] if level >= 4 else ()
 
 
 def pack_content(content: Content) -> bytes:

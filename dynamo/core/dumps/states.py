@@ -9,7 +9,8 @@ A merge can be repeated, and keeps whatever is newer. It is not enough in two ca
   tombstone that one replica still has, would then replace a write that it has never seen.
 
 In both the values are *reissued*: they get new dots, under an actor that never writes. It follows
-from what is replaced, so two restores at a time make the same dots.
+from what is replaced, so two restores at a time make the same dots. They lose their stamps, which
+later writes may have outranked.
 """
 
 import hashlib
@@ -23,14 +24,16 @@ from dynamo.core.codec import (
     encode_value,
     is_of_level_2,
     lone_head,
+    stamps_in,
 )
 from dynamo.core.conflicts import visible_values
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
-from dynamo.core.datatypes.versions import level_of, to_version
+from dynamo.core.datatypes.versions import level_of, to_version, without_stamp
 from dynamo.core.dumps.counts import check_entries, check_items, check_join
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.quorum import Conflicts
 from dynamo.core.siblings import Siblings
+from dynamo.core.stamps import is_plausible
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
 
@@ -110,6 +113,8 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
 def _check_state(encoded: bytes, level: int) -> None:
     state = decode_siblings(encoded)
     check_items(state)
+    if not all(map(is_plausible, filter(None, stamps_in(encoded)))):
+        raise CodecError("a value has a malformed stamp")
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
             raise CodecError(f"its clock has the counter {counter}")
@@ -197,5 +202,5 @@ def _reissued(dumped: Siblings, replaced: Siblings) -> Siblings:
     digest.update(encode_siblings(dumped))
     # Of values with the same time, readers get the one with the highest dot.
     by_dot = sorted(expiry.values_of(dumped), key=lambda entry: entry[0], reverse=True)
-    values = tuple(encode_value(value) for _, value in by_dot)
+    values = tuple(encode_value(without_stamp(value)) for _, value in by_dot)
     return Siblings({**replaced.entries, Actor(digest.digest()): (len(values), values)})

@@ -22,6 +22,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import Restore
 from dynamo.node.membership.witnesses import Witnesses
+from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Asked, Handlers, Part, merged
 from dynamo.node.peers.cold_reads import holds_back, waits_for_space
 from dynamo.node.peers.epochs import Epochs
@@ -29,6 +30,7 @@ from dynamo.node.peers.large_states import Transfer
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Fence, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
+from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.rpc.server import Respond
 from dynamo.storage.fetching import Fetcher
 from dynamo.storage.free_space import FreeSpace
@@ -50,6 +52,7 @@ class Dispatch:
         witnesses: Witnesses,
         fetcher: Fetcher,
         space: FreeSpace,
+        acceptor: Acceptor,
     ) -> None:
         self._view = view
         self._epochs = epochs
@@ -59,6 +62,7 @@ class Dispatch:
         self._witnesses = witnesses
         self._fetcher = fetcher
         self._space = space
+        self._acceptor = acceptor
         self._loop = asyncio.get_running_loop()
         self._handlers: Handlers = {}
         self._handlers_for_peers: Handlers = {}
@@ -77,6 +81,8 @@ class Dispatch:
             self._fetch(request, asked)
 
     def _fetch(self, request: Request[Any], asked: Asked) -> None:
+        if type(request) is ReplicaGet and self._acceptor.holds_back(request, asked, self._fetch):
+            return
         if not (
             self._fetcher.is_needed and holds_back(self._fetcher, request, asked, self._answer)
         ):

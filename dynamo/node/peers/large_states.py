@@ -129,7 +129,7 @@ class Transfer(Part):
     def _put(
         self, node: NodeId, request: ReplicaPut, timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        key, state, stands_in_for, epoch = astuple(request)
+        key, state, stands_in_for, epoch, stamp = astuple(request)
         timeout_s = self._timeout_s(timeout_s, len(state))
         if self.fits(state):
             self._send(node, request, timeout_s, on_reply)
@@ -147,7 +147,9 @@ class Transfer(Part):
                     on_reply(node, reply)
 
             data = state[offset:end]
-            part = ReplicaPutPart(key, stands_in_for, number, offset, len(state), data, epoch)
+            part = ReplicaPutPart(
+                key, stands_in_for, number, offset, len(state), data, epoch, stamp
+            )
             self._send_until(node, part, until_s, stored)
 
         send_part(0)
@@ -157,7 +159,8 @@ class Transfer(Part):
         if state is None:
             asked.respond(DONE)
         else:
-            self._store(ReplicaPut(part.key, state, part.stands_in_for), asked.respond)
+            whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
+            self._store(whole, asked.respond)
 
     # -- reading ---------------------------------------------------------------------------------
 
@@ -183,7 +186,9 @@ class Transfer(Part):
         version = b""
 
         def ask() -> None:
-            part = ReplicaGetPart(request.key, request.stands_in_for, len(state), request.epoch)
+            part = ReplicaGetPart(
+                request.key, request.stands_in_for, len(state), request.epoch, request.ballot
+            )
             self._send_until(node, part, until_s, received)
 
         def received(node: NodeId, reply: HeldPart | DynamoError) -> None:
@@ -212,7 +217,9 @@ class Transfer(Part):
 
     def part(self, request: ReplicaGetPart) -> HeldPart:
         """The answer to a peer that requests a part of a state."""
-        held = self._held(ReplicaGet(request.key, request.stands_in_for, False))
+        held = self._held(
+            ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
+        )
         state, offset = held.data, max(request.offset, 0)
         data = state[offset : offset + self._part_bytes_max]
         digest = hashlib.blake2b(clock_of(state) if state else b"", digest_size=_VERSION_BYTES)

@@ -17,7 +17,7 @@ from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.messages.base import Done, Failed, Reply, Request
-from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts, if_any
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +95,8 @@ class PutBatches:
             self._send(node, puts[0], remaining_s, batch.callbacks[0])
         else:
             keys, states = [put.key for put in puts], [put.state for put in puts]
-            self._send(node, ReplicaPuts(keys, states, batch.epoch), remaining_s, batch.on_reply)
+            request = ReplicaPuts(keys, states, batch.epoch, if_any([put.stamp for put in puts]))
+            self._send(node, request, remaining_s, batch.on_reply)
 
 
 def each_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:

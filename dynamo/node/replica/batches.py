@@ -56,7 +56,13 @@ class BatchAnswers(Part):
         room_bytes = self._reply_bytes_max
         found: list[bytes] = []
         skipped = []
-        for data in self._replica.own_copies(request.keys, request.version_only):
+        copies = self._replica.own_copies(request.keys, request.version_only)
+        if request.ballots:
+            _check(request.keys, request.ballots)
+            for at, ballot in enumerate(request.ballots):
+                if not self._replica.admits(request.keys[at], ballot):
+                    copies[at] = None
+        for data in copies:
             if data is None or len(data) > room_bytes:
                 skipped.append(len(found))
                 data = b""
@@ -73,11 +79,14 @@ class BatchAnswers(Part):
         """
         self._replica.check_takes_writes()
         _check(request.keys, request.states)
+        _check(request.keys, request.stamps or request.keys)
         if not request.keys:
             raise BadRequest("a batch of writes is empty")
         self._counters.vnode_puts += len(request.keys)
         if self._objects.has_room:
             with suppress(DynamoError):
+                for key, stamp in zip(request.keys, request.stamps, strict=False):
+                    self._replica.check_stamp(key, stamp)
                 states = zip(request.keys, request.states, strict=True)
                 self._objects.merge_page(states, lambda error: respond(self._outcome(error)))
                 if request.epoch == ANY_EPOCH and len(request.keys) >= _BACKLOG_KEYS_MIN:
@@ -104,6 +113,8 @@ class BatchAnswers(Part):
 
         for position, key in enumerate(request.keys):
             try:
+                if request.stamps:
+                    self._replica.check_stamp(key, request.stamps[position])
                 self._objects.merge(key, request.states[position], partial(ended, position))
             except DynamoError as error:
                 ended(position, error)

@@ -11,9 +11,18 @@ from dynamo.core.codec import clock_of
 from dynamo.core.conflicts import Liveness, liveness
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorum import Conflicts
-from dynamo.errors import BadRequest, Corrupted, DynamoError, NoRoom, NotReady, StorageError
+from dynamo.errors import (
+    BadRequest,
+    Corrupted,
+    DynamoError,
+    NoRoom,
+    NotReady,
+    Outranked,
+    StorageError,
+)
 from dynamo.node.calls import DONE
 from dynamo.node.membership.refill import Refill
+from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.part import Handlers, Part, answered_by
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
@@ -46,7 +55,9 @@ class Replica(Part):
         *,
         partitions: int,
         refill: Refill | None = None,
+        acceptor: Acceptor | None = None,
     ) -> None:
+        self.acceptor = acceptor
         self.fetcher = objects.fetcher
         self.chunks = objects.chunks
         self.space = objects.space
@@ -96,6 +107,7 @@ class Replica(Part):
             HintsFull: there is no room for the hint.
             NoRoom: there is none for the copy.
             NotReady: this node is leaving.
+            Outranked: the stamp is below a promise.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
         """
@@ -104,6 +116,7 @@ class Replica(Part):
             respond(self.outcome(error))
 
         self.check_takes_writes()
+        self.check_stamp(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
             primary = _primary_of(request)
@@ -114,6 +127,15 @@ class Replica(Part):
         except NoRoom as error:
             self.outcome(error)
             raise
+
+    def check_stamp(self, key: bytes, stamp: bytes) -> None:
+        """As `Acceptor.check_write`, if a write has a stamp."""
+        if stamp and self.acceptor is not None:
+            self.acceptor.check_write(key, stamp)
+
+    def admits(self, key: bytes, ballot: bytes) -> bool:
+        """As `Acceptor.admits`, if a read has a ballot."""
+        return not ballot or (self.acceptor is not None and self.acceptor.admits(key, ballot))
 
     def check_room(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is room for a hint now.
@@ -153,8 +175,11 @@ class Replica(Part):
         Raises:
             BadRequest: the request is for hints of an invalid node id.
             Corrupted: the record is damaged.
+            Outranked: the ballot is below a promise.
             StorageError: the disk cannot be read.
         """
+        if not self.admits(request.key, request.ballot):
+            raise Outranked
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
         refill = None if request.stands_in_for else self._refill

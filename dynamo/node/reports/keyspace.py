@@ -12,17 +12,15 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Final
 
-from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.replica_counts import ReplicaCount
-from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.ids import encode_bucket
 from dynamo.core.reports.keyspace import KeySample
 from dynamo.node.host import Host
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores import Stores
 from dynamo.storage.engine import Engine, Table
 from dynamo.storage.records import after_prefix, partition_prefix
-
-DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 KEYS_MAX = 2048
 """Deleted and expired ones included. The databases that have keys share it."""

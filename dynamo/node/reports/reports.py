@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.levels import Program
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
@@ -36,7 +37,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import Journal
-from dynamo.node.reports.keyspace import DATABASES, KeySampler
+from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.own import OwnReports
 from dynamo.node.reports.recorder import Recorder
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, Inquiry

@@ -203,9 +203,14 @@ class Coordinator:
         level = self._env.view.level
         if self._regions.book.prefixes and any(is_claim(one, level) for one in update.operations):
             self._regions.check_claims(encoded)
+        modes = self._env.modes
+        if (strict := modes.strict.get(key[:2])) is not None and write.n != strict.n_val:
+            read, write = strict.read_quorum(), strict.write_quorum()  # majorities of all replicas
         read, write = quorums_for(update, read, write)
         job = Job(self._begin, _applied, key, encoded, until_s, trace, session, read, write, update)
-        job.is_ordered, job.known = is_ordered, session.covering(encoded, {}) if session else None
+        job.mode = modes.of(key, update, read, write)
+        job.is_ordered = is_ordered or job.mode.needs_term
+        job.known = session.covering(encoded, {}) if session else None
         return job
 
     async def touch(
@@ -274,7 +279,8 @@ class Coordinator:
         be reached for the tombstone.
 
         A data type is deleted by an update where that records more than a tombstone can: what it
-        has seen of counters, and that it wins. `is_typed` says that the bucket is for data types.
+        has seen of counters, that it wins, and its stamp. `is_typed` says that the bucket is for
+        data types.
 
         Raises:
             RequestError: as for `get` and `put`.
@@ -316,7 +322,8 @@ class Coordinator:
         if wins:
             await self.update(key, update, read, write, **terms())
             return deleted
-        if seen and is_typed and keeps_resets(env, encoded, read, write):
+        is_strict = key[:2] in env.modes.strict
+        if seen and (is_strict or (is_typed and keeps_resets(env, encoded, read, write))):
             try:
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:

@@ -13,6 +13,8 @@ from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.modes import UpdateModes
+from dynamo.node.ordering.terms import Terms
 from dynamo.node.peers.epochs import Epochs
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
@@ -85,6 +87,8 @@ class Environment:
     time: ClusterTime
     replica: Replica
     epochs: Epochs
+    modes: UpdateModes
+    terms: Terms
     send: Send
     counters: Counters
     stopwatch_s: Callable[[], float]

@@ -18,8 +18,10 @@ from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Account
 from dynamo.core.session_tokens import Session
-from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.core.siblings import EMPTY, Clock, Context, Siblings
 from dynamo.errors import DynamoError
+from dynamo.node.ordering.modes import UpdateMode
+from dynamo.node.ordering.terms import Term
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.version_generator import Store
@@ -40,6 +42,7 @@ class Reason(enum.Enum):
     CONTEXT = "a session token or a context needed more than the usual read"
     EXPIRY = "an expired value had to be settled by a read of all primaries"
     CLAIM = "an operation with one winner had to be confirmed"
+    TERM = "this node had to become their coordinator, or to store a promise"
     LARGE = "the value is large, or a replica could not show it with others"
     DISK = "the own copy was not at hand, or the disk is nearly full"
     PLACEMENT = "a primary is down, the partition moves, or machines are counted"
@@ -58,6 +61,7 @@ class Job(Struct, Generic[_T], eq=False):
         deadline_s: by the loop's clock.
         change: None reads. An update reads first.
         is_ordered: the first primary coordinates it, and not just any.
+        mode: of an update.
         return_state: `state` is wanted after a `Store`.
         known: what the client's session has seen of the key before an update.
         forwarded: the peer that sent it, and its message.
@@ -75,6 +79,9 @@ class Job(Struct, Generic[_T], eq=False):
         has_read: `state` is what R replicas hold.
         sends_until_s: loop time after which its state must not be sent any more.
         settled_ms: see `Moment`.
+        term: in which it reads with its `ballot`, and writes with its `stamp`.
+        replicated: a stamp under which a majority has stored the state with this clock.
+        is_final: it has changed nothing, and a majority holds what it has found.
         updated: what an update made of the key; `minted_by` is None if it changed nothing.
         written: the encoded state with its dot; empty if an update left a missing key missing.
         writing: its last attempt. It has begun then, and must never be made again.
@@ -99,6 +106,7 @@ class Job(Struct, Generic[_T], eq=False):
     change: Store | Update | None = None
     conflicts: Conflicts = Conflicts.SIBLINGS
     is_ordered: bool = False
+    mode: UpdateMode = UpdateMode.MERGE
     return_state: bool = False
     known: Context | None = None
     forwarded: tuple[NodeId, ForwardPut | ForwardUpdate] | None = None
@@ -118,6 +126,11 @@ class Job(Struct, Generic[_T], eq=False):
     has_read: bool = False
     sends_until_s: float = 0.0
     settled_ms: int = 0
+    term: Term | None = None
+    ballot: bytes = b""
+    stamp: bytes = b""
+    replicated: tuple[bytes, Clock] | None = None
+    is_final: bool = False
     updated: Updated | None = None
     minted_by: Actor | None = None
     written: bytes = b""

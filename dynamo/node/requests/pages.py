@@ -28,8 +28,8 @@ from dynamo.node.requests.observing import Observers
 from dynamo.node.requests.reads.read_pages import ReadPages
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import Searching
-from dynamo.node.requests.updates import updater
-from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before
+from dynamo.node.requests.updates import ordered, updater
+from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
@@ -134,9 +134,10 @@ class Pages(Part):
         is_coordinator, why = route.is_coordinator(env.me), None
         if _size_bytes(change) > self._bytes_max:
             why = Reason.LARGE
-        elif job.forwarded is not None:
-            if not is_coordinator or job.forwarded[1].epoch != route.epoch:
-                why = Reason.PLACEMENT
+        elif job.forwarded is not None and (
+            not is_coordinator or job.forwarded[1].epoch != route.epoch or relayed_for(job)
+        ):
+            why = Reason.PLACEMENT
         elif job.is_ordered or not is_coordinator:
             if before := coordinators_before(env.me, route):
                 self._forwarding.begin(job, route, before[0])
@@ -144,6 +145,9 @@ class Pages(Part):
             why = None if is_coordinator else Reason.PLACEMENT
         if why := why or _obstacle(route, quorum, change):
             self._decline(job, why)
+            return False
+        if not ordered.take_ballot(env, job):
+            self._decline(job, Reason.TERM)
             return False
         job.route = route
         if isinstance(change, Store):
@@ -209,6 +213,8 @@ class Pages(Part):
 
     def _end(self, jobs: list[AnyJob]) -> None:
         for job in jobs:
+            if job.term is not None:
+                ordered.release(job)
             if job.error is None and (job.updated or job.return_state or job.session):
                 self.writer.conclude(job)
         self._observers.ended(jobs)

@@ -18,6 +18,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
 from dynamo.node.calls import Send, call, committed
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.acceptor import Acceptor
 from dynamo.node.sync.copy_budget import CopyBudget
 from dynamo.node.sync.partition_pages import PAGE_KEYS_MAX, held_digests, root_of
 from dynamo.node.sync.primaries import are_held_here
@@ -61,6 +62,7 @@ class PartitionCopier:
         pulling: Pulling,
         streaming: Streaming,
         budget: CopyBudget,
+        acceptor: Acceptor,
         send: Send,
         *,
         call_timeout_s: float,
@@ -71,6 +73,7 @@ class PartitionCopier:
         self._pulling = pulling
         self._streaming = streaming
         self._budget = budget
+        self._acceptor = acceptor
         self._send = send
         self._call_timeout_s = call_timeout_s
 
@@ -98,6 +101,7 @@ class PartitionCopier:
             if not is_wanted():
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
+        await self._acceptor.fetch(source, [partition])  # its floor covers what it has collected
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: Cursor) -> int:

@@ -6,8 +6,8 @@
 
 That is all: frames, the checks of senders and receivers, and the type of the reply follow from it.
 A message travels as the array of its fields. A receiver skips fields that it does not know, and
-gives missing ones their defaults, so new fields go to the end. A node of level 1 does neither, and
-closes the connection.
+gives missing ones their defaults, so new fields go to the end. A node of level 1 does neither, so a
+request of that level says how many were `added`.
 
 Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
 decodes and checks them; code that only stores or compares them does not need to.
@@ -96,6 +96,7 @@ class Request(Message, Generic[R]):
     is_write: ClassVar[bool]
     awaits: ClassVar[Awaits]
     level: ClassVar[int]
+    added: ClassVar[int]
     replies: ClassVar[frozenset[type[Reply]]]
 
 
@@ -112,6 +113,7 @@ def request(
     is_write: bool,
     awaits: Awaits,
     level: int = 1,
+    added: int = 0,
     or_else: type[Reply] | None = None,
 ) -> Callable[[type[_Request]], type[_Request]]:
     """Declare a request.
@@ -122,6 +124,7 @@ def request(
         is_write: it changes what the receiver stores, so a removed node refuses it.
         awaits: what must be there before it is handled.
         level: it is sent only to nodes whose program knows this level.
+        added: so many of its last fields are left out for a program of level 1.
         or_else: a further reply, which the layer that sends the request hides from its callers.
     """
 
@@ -134,6 +137,7 @@ def request(
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
         cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
         cls.fence, cls.is_write, cls.awaits, cls.level = fence, is_write, awaits, level
+        cls.added = added
         _enter(cls, number, REQUESTS)
         return cls
 

@@ -1,5 +1,7 @@
 """Reads and writes of keys, between a coordinator and the replicas."""
 
+from msgspec import field
+
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
     Awaits,
@@ -17,6 +19,11 @@ MISSING = b""
 
 KEYS_MAX = 64
 """Keys in a batch. More would save little, and the first would wait longer for the last."""
+
+
+def if_any(entries: list[bytes]) -> list[bytes]:
+    """The ballots or stamps of a batch."""
+    return entries if any(entries) else []
 
 
 @reply(65)
@@ -44,7 +51,7 @@ class HeldLarge(Reply):
     size_bytes: int
 
 
-@request(3, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge)
+@request(3, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, or_else=HeldLarge, added=1)
 class ReplicaGet(Request[Held]):
     """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
 
@@ -53,15 +60,17 @@ class ReplicaGet(Request[Held]):
         stands_in_for: read the hint for this node; "" for the peer's own copy.
         version_only: answer with the clock instead of the whole state.
         epoch: of the sender's placement.
+        ballot: of the update that reads (`node/ordering/`); b"" if it needs no promise.
     """
 
     key: bytes
     stands_in_for: str
     version_only: bool
     epoch: int = ANY_EPOCH
+    ballot: bytes = b""
 
 
-@request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
+@request(2, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -70,12 +79,14 @@ class ReplicaPut(Request[Done]):
         state: encoded siblings.
         stands_in_for: store the state as a hint for this node; "" for the peer's own copy.
         epoch: of the sender's placement.
+        stamp: of the update that writes (`node/ordering/`); b"" if no promise can refuse it.
     """
 
     key: bytes
     state: bytes
     stands_in_for: str
     epoch: int = ANY_EPOCH
+    stamp: bytes = b""
 
 
 @reply(100)
@@ -85,20 +96,24 @@ class CopiesHeld(Reply):
     Attributes:
         data: for each key, as in `Held`.
         skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
-            are large, unreadable, or may lack writes.
+            are large, unreadable or may lack writes, or their ballots are not promised.
     """
 
     data: Items[bytes]
     skipped: Items[int]
 
 
-@request(41, fence=Fence.KEYS, is_write=False, awaits=Awaits.CLOCKS)
+@request(41, fence=Fence.KEYS, is_write=False, awaits=Awaits.CLOCKS, added=1)
 class ReplicaGets(Request[CopiesHeld]):
-    """A `ReplicaGet` for each of several own copies. Large states are skipped, not awaited."""
+    """A `ReplicaGet` for each of several own copies. Large states are skipped, not awaited.
+
+    `ballots` is empty if no key has one.
+    """
 
     keys: Items[bytes]
     version_only: Items[bool]
     epoch: int
+    ballots: Items[bytes] = field(default_factory=list)
 
 
 @reply(101)
@@ -111,13 +126,14 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(40, fence=Fence.KEYS, is_write=True, awaits=Awaits.STATES)
+@request(40, fence=Fence.KEYS, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPuts(Request[Done | PutsFailed]):
-    """A `ReplicaPut` for each of several own copies."""
+    """A `ReplicaPut` for each of several own copies. `stamps` is empty if no key has one."""
 
     keys: Items[bytes]
     states: Items[bytes]
     epoch: int
+    stamps: Items[bytes] = field(default_factory=list)
 
 
 @reply(79)
@@ -137,7 +153,7 @@ class HeldPart(Reply):
     may_lack: bool
 
 
-@request(17, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES)
+@request(17, fence=Fence.KEY, is_write=False, awaits=Awaits.STATES, added=1)
 class ReplicaGetPart(Request[HeldPart]):
     """Reads one part of the peer's large copy of `key`.
 
@@ -146,15 +162,17 @@ class ReplicaGetPart(Request[HeldPart]):
         stands_in_for: see `ReplicaGet`.
         offset: where the part begins in the encoded state.
         epoch: see `ReplicaGet`.
+        ballot: see `ReplicaGet`.
     """
 
     key: bytes
     stands_in_for: str
     offset: int
     epoch: int = ANY_EPOCH
+    ballot: bytes = b""
 
 
-@request(21, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES)
+@request(21, fence=Fence.KEY, is_write=True, awaits=Awaits.STATES, added=1)
 class ReplicaPutPart(Request[Done]):
     """One part of a state that is too large for one message.
 
@@ -168,6 +186,7 @@ class ReplicaPutPart(Request[Done]):
         size_bytes: of the whole state.
         data: the part.
         epoch: see `ReplicaPut`.
+        stamp: see `ReplicaPut`.
     """
 
     key: bytes
@@ -177,6 +196,7 @@ class ReplicaPutPart(Request[Done]):
     size_bytes: int
     data: bytes
     epoch: int = ANY_EPOCH
+    stamp: bytes = b""
 
 
 @reply(66)
@@ -249,6 +269,7 @@ class ForwardUpdate(Request[UpdateDone]):
         quorum: see `ForwardPut`.
         trace: return a receipt.
         epoch: of the sender's placement.
+        is_relay: only pass it on to a primary that comes before the sender, who reaches none.
     """
 
     key: bytes
@@ -259,6 +280,7 @@ class ForwardUpdate(Request[UpdateDone]):
     quorum: Items[int]
     trace: bool
     epoch: int
+    is_relay: bool = False
 
 
 @reply(91)

@@ -80,7 +80,7 @@ class Replicas:
             "stragglers_s_max": 10.0,
             "read_repair": True,
             "state_bytes_max": 2**20,
-            **dict.fromkeys(("view", "time", "replica", "epochs")),
+            **dict.fromkeys(("view", "time", "replica", "epochs", "modes", "terms")),
         }
         return Environment(me=me, send=self.send, cluster_ms=lambda: 0, **usual | others)
 

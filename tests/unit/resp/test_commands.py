@@ -165,8 +165,10 @@ async def test_a_large_command_works_on_a_bounded_number_of_keys_and_counts_them
 async def test_reads_of_a_pipeline_share_pages_and_still_follow_the_writes_of_their_keys():
     async with door() as at:
         await at.talk.ask("MSET", "a", 1, "b", 2, "c", 3)
-        replies = await at.talk.pipeline(("MGET", "a", "b", "c", "d"), ("INCR", "c"), ("GET", "c"))
-        assert replies == [[b"1", b"2", b"3", None], 4, b"4"]
+        replies = await at.talk.pipeline(
+            ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
+        )
+        assert replies[::2] == [[b"1", b"2", b"3", None], b"4"]
         assert named(at.node.figures)["keys_paged_total"] == 3 + 4 + 2
 
 

@@ -30,6 +30,7 @@ from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
+    Outranked,
     PlacementPassed,
     QuorumError,
 )
@@ -59,7 +60,7 @@ class Read:
 
     Attributes:
         done: gets the merged state of all nodes that answered, or the error. After
-            `PlacementPassed` or `CopyRemoved` the read has to be made anew.
+            `PlacementPassed`, `Outranked` or `CopyRemoved` the read has to be made anew.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class Read:
         route: Route,
         quorum: ReadQuorum,
         notes: Notes | None = None,
+        ballot: bytes = b"",
     ) -> None:
         """Send nothing yet.
 
@@ -78,6 +80,7 @@ class Read:
             route: the nodes to ask.
             quorum: the answers that are needed.
             notes: the record for the receipt, if the client wants one.
+            ballot: of the update that reads, if it has one.
 
         Raises:
             QuorumError: too few nodes can be asked; definite.
@@ -91,6 +94,7 @@ class Read:
         self._key = key
         self.route = route
         self._notes = notes
+        self._ballot = ballot
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self._began_s = env.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
@@ -150,7 +154,8 @@ class Read:
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
-        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch)
+        ballot = b"" if stands_in_for else self._ballot
+        request = ReplicaGet(self._key, stands_in_for, not whole, self.route.epoch, ballot)
         self._env.send(node, request, self._env.replica_timeout_s, on_reply)
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -184,6 +189,8 @@ class Read:
         if type(reply) is not Held:
             if type(reply) is PlacementPassed:
                 self._begin_anew()
+            elif type(reply) is Outranked and not self.done.done():
+                self.done.set_exception(Outranked(node=node))
             return None
         if reply.data == MISSING and node in self.route.preference.newcomers:
             return MISSING

@@ -27,7 +27,7 @@ from dynamo.node.requests.reads.latencies import Choice, Latencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Replies, untraced_account
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import KEYS_MAX, Held, ReplicaGets
+from dynamo.rpc.messages.replicas import KEYS_MAX, Held, ReplicaGets, if_any
 
 TIMER_S_MIN: Final = 0.001
 """The resolution of uvloop's timers. They can ring early by as much."""
@@ -164,7 +164,9 @@ class ReadPages:
     def hand_over(self, key: _Key, why: Reason, *, needs_object: bool) -> None:
         """Let a read of all primaries continue with the answers so far."""
         job, unasked = key.job, key.choice.spares[key.hedges :]
-        job.reading = key.of_all = read = Read(self.env, job.encoded, key.route, job.read)
+        job.reading = key.of_all = read = Read(
+            self.env, job.encoded, key.route, job.read, None, job.ballot
+        )
         job.account = read.account
         sources = {*key.sources, *unasked[:needs_object]}
         read.take_over(job.began_s, sources, key.answers, unasked)
@@ -214,7 +216,8 @@ class _Question:
         self._timer = env.loop.call_later(patience_s, self._ring, self._sent_s + patience_s)
         env.deadlines.add(self, min([job.deadline_s for job in jobs]))
         epoch = self.keys[0].route.epoch
-        request = ReplicaGets([job.encoded for job in jobs], self.version_only, epoch)
+        ballots = if_any([job.ballot for job in jobs])
+        request = ReplicaGets([job.encoded for job in jobs], self.version_only, epoch, ballots)
         env.send(self._node, request, env.replica_timeout_s, self._on_reply)
 
     def _ring(self, due_s: float) -> None:

@@ -54,7 +54,7 @@ class Reader:
         env, quorum = self._env, job.read
         route = env.view.route(job.encoded, quorum.n, sloppy=quorum.sloppy)
         notes = None if job.trace is None else job.trace.begin_read(env.me)
-        read = Read(env, job.encoded, route, quorum, notes)
+        read = Read(env, job.encoded, route, quorum, notes, job.ballot)
         job.account = read.account
         read.start()
         return read

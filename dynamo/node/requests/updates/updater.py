@@ -1,5 +1,8 @@
 """The steps of an update of a data type. A page takes 1 to 4, if they need nothing more.
 
+In a strict Redis database `ordered.py` adds a ballot to step 2 and a stamp to step 3, and steps 5
+and 6 are not needed.
+
 1. A primary coordinates. For an *ordered* update it is the first that can be reached, even if this
    node is a primary too. One node then orders the key's updates, so their results follow from each
    other.
@@ -38,11 +41,13 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.expiry import NEVER_MS
 from dynamo.core.ids import Actor
-from dynamo.core.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.core.siblings import Siblings, join_contexts
 from dynamo.errors import DynamoError, OutcomeUnknown, QuorumError, RequestError
+from dynamo.node.ordering.modes import UpdateMode
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import AnyJob, Job
+from dynamo.node.requests.updates import ordered
 
 SETTLING_S_MAX: Final = 0.25
 """For a read of all primaries that an update can do without."""
@@ -65,23 +70,19 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
     return replace(read, pr=max(read.pr, majority)), replace(write, pw=max(write.pw, majority))
 
 
-def _are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
-    return 2 * min(read.r, write.needed) > write.n and not write.sloppy
-
-
 def keeps_resets(env: Environment, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether updates of an encoded key use level 4, because they can miss acknowledged ones."""
     book = env.view.regions.book
     is_shared = bool(book.prefixes) and book.share_of(key) is not None
-    return env.view.level >= 4 and (is_shared or not _are_majorities(read, write))
+    return env.view.level >= 4 and (is_shared or not are_majorities(read, write))
 
 
 def begin_read(env: Environment, job: AnyJob) -> None:
     """Note the times that count from the start of an update's read."""
     job.sends_until_s = env.loop.time() + env.stragglers_s_max
-    job.settled_ms = env.view.regions.settled_ms(
-        job.encoded, env.time.passed_ms() - updates.SETTLED_MS
-    )
+    if not job.mode.is_stamped:
+        passed_ms = env.time.passed_ms() - updates.SETTLED_MS
+        job.settled_ms = env.view.regions.settled_ms(job.encoded, passed_ms)
 
 
 def may_settle(env: Environment, job: AnyJob) -> bool:
@@ -89,7 +90,7 @@ def may_settle(env: Environment, job: AnyJob) -> bool:
 
     Returns whether `settle` has to follow the read.
     """
-    if _are_majorities(job.read, job.write) or env.view.level < 3:
+    if are_majorities(job.read, job.write) or env.view.level < 3:
         return False
     primaries = env.view.preference_list(job.encoded, job.write.n).primaries
     if env.view.reachable.issuperset(primaries) and updates.can_shrink(job.state, job.settled_ms):
@@ -124,6 +125,7 @@ async def read_before(env: Environment, job: AnyJob, until_s: float) -> None:
         return
     reachable = len(env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy).slots)
     everywhere = replace(job.read, r=min(reachable, job.read.n))
+    job.holders = 0
     with suppress(QuorumError):
         job.state = job.state.merge(await read_again(job, everywhere, until_s))
     if not job.state.clock().has_seen(needed):
@@ -145,14 +147,19 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
     since_read_s = env.loop.time() - (job.sends_until_s - env.stragglers_s_max)
     regions, level = env.view.regions, env.view.level
     share = regions.book.share_of(job.encoded) if regions.book.prefixes else None
+    stamping = ordered.stamping(env, job, before) if job.ballot else None
+    if stamping is not None or not keeps_resets(env, job.encoded, job.read, job.write):
+        level = min(level, 3)
     moment = Moment(
         now_ms,
         now_ms - round(1000 * since_read_s),
         job.settled_ms,
-        level if keeps_resets(env, job.encoded, job.read, job.write) else min(level, 3),
+        level,
         share is not None and share.deletes_win,
         regions.is_remote,
         env.replica.space.is_near and env.replica.space.is_short,
+        stamping is not None,
+        stamping,
     )
     updated = updates.state_after_update(
         before, actor, floor, update, moment, env.state_bytes_max, env.run_script
@@ -160,7 +167,8 @@ def apply(env: Environment, job: AnyJob, held: Siblings, actor: Actor, floor: in
     if updated.has_won and share is not None:
         regions.check_claims(job.encoded)
     job.updated = updated
-    job.minted_by = None if updated.state is before else actor
+    job.minted_by = actor if updated.is_changed else None
+    job.is_final = updated.state is before and stamping is not None and stamping.is_agreed
     return updated.state
 
 
@@ -179,6 +187,10 @@ async def confirm(
 
     try:
         check_alone(await (second := read_again(job, job.read, job.deadline_s)))
+        if not job.ballot and env.modes.claims_need_terms(job.key):  # the level is being raised
+            fenced = read_again(job, job.read, job.deadline_s)
+            fenced.change, fenced.write, fenced.mode = Update(()), job.write, UpdateMode.CLAIM
+            check_alone(await fenced)
         if won.confirm is not None:
             second.change, second.write = Update((won.confirm,)), job.write
             second.sends_until_s = sends_until_s

@@ -63,6 +63,8 @@ class ForwardedWrites(Part):
             job.known = decode_context(request.known) if request.known else None
             read = _read(job.write.n, request.r, request.pr, job.write.sloppy)
             job.read, job.write = quorums_for(update, read, job.write)
+            job.mode = self._env.modes.of(job.key, update, job.read, job.write)
+            job.is_ordered = job.mode.needs_term
         job.begin(partial(self._respond, asked))
         self.at_work += 1
 

@@ -3,6 +3,10 @@
 The new version then continues from the primary's copy. Any other coordinator would add an actor to
 the key's clock. A page makes the first attempt; whatever else than success comes of it, the job
 takes as the answer to its own first attempt.
+
+An update that needs a term goes to the first primary that any path reaches, so that no two nodes
+outbid each other. With the primaries A, B, C and the link from B to A cut, B sends through C. It
+begins a term itself only if nobody can pass the update on. Each step leads to an earlier primary.
 """
 
 from contextlib import suppress
@@ -23,6 +27,7 @@ from dynamo.errors import (
     DynamoError,
     NotReady,
     OutcomeUnknown,
+    Outranked,
     Overloaded,
     PeerError,
     PlacementAhead,
@@ -76,7 +81,8 @@ class Forwarding:
         env = self._env
         while True:
             try:
-                is_done = await self._to_one_of(job, route)
+                nodes = coordinators_before(env.me, route)
+                is_done = await self._to_one_of(job, nodes, route.epoch)
             except PlacementPassed:  # nothing was stored
                 await env.catch_up(route, job.deadline_s)
             except QuorumError as error:
@@ -87,10 +93,44 @@ class Forwarding:
                 if is_done or route.epoch == env.view.ring.epoch:
                     return is_done
             route = env.view.route(job.encoded, job.write.n, sloppy=job.write.sloppy)
-            if route.is_coordinator(env.me):
+            if route.is_coordinator(env.me) and not job.is_ordered:
                 return False
 
-    async def _to_one_of(self, job: AnyJob, route: Route) -> bool:
+    async def detour(self, job: AnyJob, route: Route) -> bool:
+        """Offer an update to the earlier primaries that are out of reach, through the later ones.
+
+        Returns False if certainly none has tried.
+        """
+        env, primaries = self._env, route.preference.primaries
+        earlier = [*takewhile(env.me.__ne__, primaries)]
+        if env.view.reachable.issuperset(earlier):
+            return False
+        try:
+            for node in primaries[len(earlier) + 1 :]:
+                if node in env.view.reachable and await self._to(job, node, route.epoch, True):
+                    return True
+        except PlacementPassed:
+            await env.catch_up(route, job.deadline_s)
+            raise Outranked from None
+        return False
+
+    async def relay(self, job: AnyJob, route: Route, sender: NodeId) -> None:
+        """The other end of `detour`.
+
+        Raises:
+            NotReady: no primary before the sender has tried the update.
+        """
+        earlier = [*takewhile(sender.__ne__, route.preference.primaries)]
+        nodes = [node for node in coordinators_before(self._env.me, route) if node in earlier]
+        try:
+            if await self._to_one_of(job, nodes, route.epoch):
+                return
+        except QuorumError as error:
+            if not error.definite:
+                raise
+        raise NotReady(f"{self._env.me} reaches no coordinator that comes before {sender}")
+
+    async def _to_one_of(self, job: AnyJob, nodes: list[NodeId], epoch: int) -> bool:
         """If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
         Raises:
@@ -102,12 +142,12 @@ class Forwarding:
         """
         overloaded: Overloaded | None = None
         too_few: QuorumError | None = None
-        for node in coordinators_before(self._env.me, route):
+        for node in nodes:
             try:
-                if await self._to(job, node, route.epoch):
+                if await self._to(job, node, epoch):
                     return True
             except Overloaded as error:
-                if overloaded is not None:
+                if overloaded is not None or job.mode.needs_term:
                     raise
                 overloaded = error
             except QuorumError as error:
@@ -118,7 +158,7 @@ class Forwarding:
             raise refused
         return False
 
-    async def _to(self, job: AnyJob, node: NodeId, epoch: int) -> bool:
+    async def _to(self, job: AnyJob, node: NodeId, epoch: int, is_relay: bool = False) -> bool:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
         env = self._env
         reply: Any = job.answer
@@ -127,7 +167,7 @@ class Forwarding:
             sent_s, remaining_s = env.stopwatch_s(), job.deadline_s - env.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
-            message: Request[Any] = self._message(job, node, epoch)
+            message: Request[Any] = self._message(job, node, epoch, is_relay)
             try:
                 reply = await env.epochs.call(node, message, remaining_s)
             except DynamoError as error:
@@ -147,7 +187,9 @@ class Forwarding:
         reply.receipt = ""  # the trace has it, checked; this one must not reach the client
         raise reply
 
-    def _message(self, job: AnyJob, node: NodeId, epoch: int) -> ForwardPut | ForwardUpdate:
+    def _message(
+        self, job: AnyJob, node: NodeId, epoch: int, is_relay: bool = False
+    ) -> ForwardPut | ForwardUpdate:
         """Note an attempt, and make its message; `forwarded.py` has the inverse."""
         me, change, w = self._env.me, job.change, job.write
         self._env.counters.coord_redirs += 1
@@ -161,7 +203,17 @@ class Forwarding:
             policy, returns = change.conflicts, job.return_state
             return ForwardPut(key, change.value, context, quorum, policy, returns, is_traced, epoch)
         known, r = encode_context(job.known) if job.known else b"", job.read
-        return ForwardUpdate(key, pack(change), known, r.needed, r.pr, quorum, is_traced, epoch)
+        return ForwardUpdate(
+            key, pack(change), known, r.needed, r.pr, quorum, is_traced, epoch, is_relay
+        )
+
+
+def relayed_for(job: AnyJob) -> NodeId | None:
+    """The node that has sent an update only to have it passed on."""
+    if job.forwarded is None:
+        return None
+    sender, request = job.forwarded
+    return sender if type(request) is ForwardUpdate and request.is_relay else None
 
 
 def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:

@@ -36,6 +36,8 @@ from dynamo.errors import (
     DynamoError,
     HintsFull,
     NoRoom,
+    OutcomeUnknown,
+    Outranked,
     Overloaded,
     PlacementAhead,
     PlacementPassed,
@@ -109,7 +111,7 @@ class Write:
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._notes = notes
-        self._state = b""
+        self._state = self._stamp = b""
         # Whether certainly no node that failed has stored the write, and no hint was kept.
         self._is_definite = True
         self._bad_request: BadRequest | None = None
@@ -148,12 +150,12 @@ class Write:
                 refusal.reason = f"{me}: {error}"
                 raise _with_cause(refusal, {me: error}) from error
 
-    def start(self, state: bytes, *, stored_by: NodeId | None) -> None:
+    def start(self, state: bytes, *, stored_by: NodeId | None, stamp: bytes = b"") -> None:
         """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
-        self._state = state
+        self._state, self._stamp = state, stamp
         if self._notes is not None:
             self._note_start(self._notes)
-        env, request = self._env, ReplicaPut(self._key, state, "", self.route.epoch)
+        env, request = self._env, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
         for node, stands_in_for in self._waiting.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
@@ -162,9 +164,9 @@ class Write:
         if len(self._waiting) < len(self._preference.primaries):
             self._keep_hints_for_unplaced()
 
-    def take_over(self, state: bytes, began_s: float, stored: Replies) -> None:
+    def take_over(self, state: bytes, began_s: float, stored: Replies, stamp: bytes = b"") -> None:
         """Instead of `start`: continue a write that a page has sent, and some nodes have stored."""
-        self._state, self._began_s = state, began_s
+        self._state, self._stamp, self._began_s = state, stamp, began_s
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]
             self._tally.succeeded(node)
@@ -181,7 +183,8 @@ class Write:
                 self._keep_hint(primary)
 
     def _ask(self, node: NodeId, stands_in_for: NodeId) -> None:
-        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch)
+        stamp = b"" if stands_in_for else self._stamp
+        request = ReplicaPut(self._key, self._state, stands_in_for, self.route.epoch, stamp)
         self._env.send(node, request, self._env.replica_timeout_s, self.on_reply)
 
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
@@ -209,6 +212,8 @@ class Write:
             if isinstance(reply, BadRequest):  # a stand-in would refuse it too
                 self._bad_request = copy(reply)  # other writes of a batch may share it
             else:
+                if type(reply) is Outranked:
+                    self._env.terms.refused(self._key, self._stamp)
                 self._cover_failure(place, node, reply)
             tally.failed(node)
         if not self.done.done():
@@ -243,6 +248,8 @@ class Write:
         definite = self._is_definite and tally.settled and not self.acks
         if definite and self._bad_request is not None:
             return self._bad_request
+        if any(type(reply) is Outranked for reply, _ in self._replies.values()):
+            return OutcomeUnknown("the key's coordinator changed while it was written")
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=definite, acks=self.acks)
         return _with_cause(error, {node: reply for node, (reply, _) in self._replies.items()})

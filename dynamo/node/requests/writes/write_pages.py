@@ -10,6 +10,7 @@ import logging
 from functools import partial
 
 from dynamo.core.cluster.ring import Route
+from dynamo.core.codec import encode_siblings
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import NodeId
 from dynamo.core.needs import fewest, needs_of
@@ -19,11 +20,11 @@ from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
 from dynamo.node.requests.environment import Environment
 from dynamo.node.requests.job import Accept, AnyJob, Decline, Reason
 from dynamo.node.requests.tracing import Replies, untraced_account
-from dynamo.node.requests.updates import updater
+from dynamo.node.requests.updates import ordered, updater
 from dynamo.node.requests.writes.version_generator import Store, VersionGenerator
 from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.messages.base import Done, Reply
-from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts, if_any
 from dynamo.storage.objects import Update
 
 log = logging.getLogger(__name__)
@@ -70,7 +71,7 @@ class WritePages:
                 self.decline(job, Reason.LATE)
             elif is_full or (may_wait and fetcher.would_wait(job.encoded)):
                 self.decline(job, Reason.LARGE if fetcher.size_bytes(job.encoded) else Reason.DISK)
-            elif not route.is_coordinator(env.me):
+            elif not (route.is_coordinator(env.me) and self._own_copy_counts(job)):
                 self.decline(job, Reason.PLACEMENT)
             else:
                 preference = route.preference
@@ -103,7 +104,8 @@ class WritePages:
         for (job, route, needed), state in zip(page, states, strict=False):
             job.written, size_bytes = state, len(job.encoded) + len(state)
             has_won = job.updated is not None and job.updated.has_won
-            if not state:
+            ordered.note_written(job)
+            if not state or job.is_final:
                 unwritten.append(job)
             elif isinstance(needed, Write):
                 started.append(self._start(job, needed, self.env.me))
@@ -119,6 +121,10 @@ class WritePages:
         started += [some.send() for some in sent if some.jobs]
         if unwritten:
             self.accept(unwritten)
+
+    def _own_copy_counts(self, job: AnyJob) -> bool:
+        """If not, this node is sent the write as other replicas are, and may refuse it."""
+        return not job.ballot or self.env.terms.acceptor.knows_promises(job.encoded)
 
     def _change_of(self, job: AnyJob) -> tuple[bytes, Update]:
         if isinstance(job.change, Store):
@@ -149,8 +155,22 @@ class WritePages:
             job.written = versions.detached(job.change, write.check)
         else:
             job.written = versions.change_detached(*change, write.check)
-        if job.written:
-            started.append(self._start(job, write, env.me if states else None))
+        ordered.note_written(job)
+        if not job.written or job.is_final:
+            return
+        if states and self._own_copy_counts(job):
+            started.append(self._start(job, write, env.me))
+        else:
+            self._start(job, write, None)
+
+    async def replicate(self, job: AnyJob) -> None:
+        """Bring the state that an update has found to a majority, under the update's stamp."""
+        if self.env.loop.time() >= min(job.deadline_s, job.sends_until_s):
+            raise DeadlineExceeded(definite=True)
+        job.written, job.minted_by = encode_siblings(job.state), None
+        self._start(job, self.attempt(job, self.route_of(job)), None)
+        await self.until_met(job)
+        job.replicated = job.stamp, job.state.clock()
 
     async def until_met(self, job: AnyJob) -> None:
         """Wait for the quorum of a write that has begun. For errors see `Coordinator.put`."""
@@ -173,7 +193,7 @@ class WritePages:
             is_nowhere = is_first and error.definite
             error.definite = is_nowhere and self._versions.take_back(job.encoded, job.written)
             raise
-        if job.written and job.trace is not None:
+        if job.writing and job.trace is not None:
             job.trace.write_is_met()
 
     def attempt(self, job: AnyJob, route: Route) -> Write:
@@ -194,7 +214,7 @@ class WritePages:
     def _start(self, job: AnyJob, write: Write, stored_by: NodeId | None) -> Write:
         job.writing = write
         try:
-            write.start(job.written, stored_by=stored_by)
+            write.start(job.written, stored_by=stored_by, stamp=job.stamp)
         except Exception:  # the other writes of a page must still be sent; this has its deadline
             log.exception("a write could not be sent")
         return write
@@ -232,17 +252,21 @@ class _Sent:
     def send(self) -> "_Sent":
         env, epoch = self._pages.env, self.jobs[0][1].epoch
         keys, states = [job.encoded for job, _ in self.jobs], [job.written for job, _ in self.jobs]
+        stamps = if_any([job.stamp for job, _ in self.jobs])
         self._sent_s = env.stopwatch_s()
         env.deadlines.add(self, min([job.deadline_s for job, _ in self.jobs]))
         for node, places in self._asked.items():
             if node == env.me:
                 continue
             request: ReplicaPut | ReplicaPuts = ReplicaPut(
-                keys[places[0]], states[places[0]], "", epoch
+                keys[places[0]], states[places[0]], "", epoch, stamps[places[0]] if stamps else b""
             )
             if len(places) > 1:
                 request = ReplicaPuts(
-                    [keys[at] for at in places], [states[at] for at in places], epoch
+                    [keys[at] for at in places],
+                    [states[at] for at in places],
+                    epoch,
+                    stamps and [stamps[at] for at in places],
                 )
             env.send(node, request, env.replica_timeout_s, self.on_reply)
         return self
@@ -280,7 +304,7 @@ class _Sent:
         self._pages.env.deadlines.remove(self)
         for (job, route), left in zip(self.jobs, self._left, strict=True):
             write = self._pages.attempt(job, route)
-            write.take_over(job.written, self._sent_s, self._replies)
+            write.take_over(job.written, self._sent_s, self._replies, job.stamp)
             self._writes.append(write)
             if left > 0:
                 job.writing = write

@@ -6,6 +6,7 @@ coordinates it under a new actor (`version_generator.py`). A page may have taken
 """
 
 import math
+from itertools import count
 
 from dynamo.core.codec import clock_of, decode_clock, decode_siblings, decode_value
 from dynamo.core.datatypes.versions import pack
@@ -18,6 +19,7 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     OutcomeUnknown,
+    Outranked,
     QuorumError,
 )
 from dynamo.node.requests.environment import Environment
@@ -25,8 +27,8 @@ from dynamo.node.requests.job import AnyJob
 from dynamo.node.requests.reads.reader import Reader
 from dynamo.node.requests.reads.searching import home_of
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.updates import updater
-from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before
+from dynamo.node.requests.updates import ordered, updater
+from dynamo.node.requests.writes.forwarding import Forwarding, coordinators_before, relayed_for
 from dynamo.node.requests.writes.version_generator import Store
 from dynamo.node.requests.writes.whole_contexts import WholeContexts
 from dynamo.node.requests.writes.write import tally_of
@@ -53,17 +55,29 @@ class Writer:
     async def write(self, job: AnyJob) -> None:
         """Finish a job that changes its key."""
         if job.forwarded is None:
-            if not await self._forward(job):
-                await self._coordinate(job)
+            await self._forward_or_coordinate(job)
             return
         if job.route is None:  # again, as the job began after the request had arrived
             self._env.epochs.check(job.forwarded[1])
         try:
-            await self._coordinate(job)
+            if (sender := relayed_for(job)) is not None:
+                await self._forwarding.relay(job, self._pages.route_of(job), sender)
+            else:
+                await self._forward_or_coordinate(job)
         finally:
             if job.trace is not None and job.task is not None and not job.task.cancelling():
                 # If the answer came too late for the peer, a stored write would seem unknown.
                 await job.trace.whole((self._env.loop.time() + job.deadline_s) / 2)
+
+    async def _forward_or_coordinate(self, job: AnyJob) -> None:
+        may_forward = job.forwarded is None or job.is_ordered
+        for attempts in count():
+            try:
+                if not (may_forward and await self._forward(job)):
+                    await self._coordinate(job)
+                return
+            except Outranked as error:
+                await ordered.begin_again(self._env, job, error, attempts)
 
     async def _forward(self, job: AnyJob) -> bool:
         """Returns whether another node has coordinated the write."""
@@ -84,7 +98,8 @@ class Writer:
         elif job.answer is None:  # a page has begun to coordinate it
             return False
         if not await self._forwarding.forward(job, route):
-            return False
+            would_outbid = job.mode.needs_term and env.terms.held(job.encoded) is None
+            return would_outbid and await self._forwarding.detour(job, self._pages.route_of(job))
         if job.return_state and not job.written:  # it was too large for the answer
             n, sloppy = job.write.n, job.write.sloppy
             read = ReadQuorum(n=n, r=n - job.write.needed + 1, sloppy=sloppy)
@@ -96,16 +111,23 @@ class Writer:
 
     async def _coordinate(self, job: AnyJob) -> None:
         try:
-            if job.error is not None:  # of a page that had only this job
-                job.result()
-            if job.writing is None:
-                await self._prepare(job)
-            await self._store(job)
+            await self._read_and_store(job)
         except DynamoError as error:
             error.definite |= not isinstance(job.change, Store) and job.minted_by is None
             raise
         if job.updated is not None and job.updated.has_won:
             await updater.confirm(self._env, job, self._store)
+
+    async def _read_and_store(self, job: AnyJob) -> None:
+        try:
+            if job.error is not None:  # of a page that had only this job
+                job.result()
+            if job.writing is None:
+                await self._prepare(job)
+            await self._store(job)
+        except ordered.Unreplicated:
+            await self._pages.replicate(job)
+            raise
 
     async def _prepare(self, job: AnyJob) -> None:
         """Get what the new state is made of, besides the own copy."""
@@ -118,6 +140,7 @@ class Writer:
             return
         if not job.sends_until_s:
             self._check_route(job.encoded, job.write, job.trace)
+            await ordered.await_ballot(env, job)
             updater.begin_read(env, job)
         until_s = min(job.deadline_s, job.sends_until_s)
         await self._reader.read(job, until_s)

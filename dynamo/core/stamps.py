@@ -1,0 +1,135 @@
+"""Stamps, which put the writes of a key in a strict Redis database into one order.
+
+A stamp is bytes that compare as their parts do. Of a key's siblings, only the highest stamp counts.
+
+    a plain SET          cluster | instant | serial                       this is its *root*
+    an ordered update    the root of its base    | term | serial
+
+    SET a   (10)               INCR reads a and keeps its root, so it comes directly after a,
+    INCR    (10, term 3, 1)    and before the SET that it has missed. So a SET needs no leader.
+    SET b   (12)
+
+These are the carstamps of Gryff (Burke et al., NSDI 2020), with the ballots of Paxos as terms.
+`node/ordering/` has the protocol. An instant is in microseconds, and near the cluster's time.
+
+A *ballot* is the lowest stamp that a write may get. Its read shows it to the replicas. The ballot
+of an ordered update has a root just above the *floor*, and so above all stamps that were collected.
+
+A value without a stamp is of a database that merges, or of an earlier level. It always counts, and
+so does the highest stamp of each other cluster.
+"""
+
+import zlib
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
+
+from msgspec import Struct
+
+_CLUSTER_BYTES: Final = 4
+_INSTANT_BYTES: Final = 8
+_SERIAL_BYTES: Final = 6
+_NUMBER_BYTES: Final = 6
+_INSTANT_END: Final = _CLUSTER_BYTES + _INSTANT_BYTES
+_ROOT_BYTES: Final = _INSTANT_END + _SERIAL_BYTES
+
+TERM_BYTES: Final = _NUMBER_BYTES + _SERIAL_BYTES
+"""A term is a number, and the first serial of the process that has begun it."""
+
+_TERM_END: Final = _ROOT_BYTES + TERM_BYTES
+_LAST_SERIAL: Final = b"\xff" * _SERIAL_BYTES
+
+INSTANT_US_MAX: Final = 2**63 - 1
+
+
+class Stamping(Struct, gc=False):
+    """The place of one update in the order of its key.
+
+    Attributes:
+        stamp: for its result.
+        base: the highest stamp that it has found; b"" if any sibling has none of this cluster.
+        is_agreed: a majority holds exactly the state that it has found.
+    """
+
+    stamp: bytes
+    base: bytes
+    is_agreed: bool
+
+    def can_keep_base(self, *, deletes: bool) -> bool:
+        """Whether an update that changes nothing may answer without a new stamp.
+
+        A write of an earlier term may be stranded on one replica. If it could still replace the
+        base without being built on it, the answer would be wrong. A delete also has to outrank
+        those that are built on the base, and stranded SETs up to the floor.
+        """
+        has_same_root = self.base[:_ROOT_BYTES] == self.stamp[:_ROOT_BYTES]
+        if term := term_of(self.base):
+            return term == term_of(self.stamp) and (has_same_root or not deletes)
+        return has_same_root and self.is_agreed and not deletes
+
+
+@lru_cache(maxsize=16)
+def cluster_tag(name: str, born_ms: int) -> bytes:
+    """The beginning of all stamps of a cluster."""
+    return zlib.crc32(f"{name} {born_ms}".encode()).to_bytes(_CLUSTER_BYTES)
+
+
+def first_serial(drawn: bytes) -> int:
+    """Where a process begins to count its stamps, so that no other makes the same ones."""
+    return int.from_bytes(drawn[:_SERIAL_BYTES]) // 2
+
+
+def term_after(term: bytes, process: int) -> bytes:
+    """The next term of a process; b"" is below all terms."""
+    number = int.from_bytes(term[:_NUMBER_BYTES]) + 1
+    return number.to_bytes(_NUMBER_BYTES) + process.to_bytes(_SERIAL_BYTES)
+
+
+def term_number(term: bytes) -> int:
+    """How many terms a partition has had up to this one."""
+    return int.from_bytes(term[:_NUMBER_BYTES])
+
+
+def set_ballot(cluster: bytes, instant_us: int) -> bytes:
+    """The ballot of a plain SET."""
+    return cluster + instant_us.to_bytes(_INSTANT_BYTES)
+
+
+def term_ballot(cluster: bytes, floor_us: int, term: bytes) -> bytes:
+    """The ballot of an ordered update."""
+    return set_ballot(cluster, floor_us) + _LAST_SERIAL + term
+
+
+def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
+    """The stamp of a write with this ballot, if the highest that it has read is `base`."""
+    if len(ballot) > _ROOT_BYTES:
+        ballot = max(base, ballot)[:_ROOT_BYTES] + ballot[_ROOT_BYTES:]
+    elif base >= ballot:
+        ballot = set_ballot(cluster_of(ballot), instant_of(base) + 1)
+    return ballot + serial.to_bytes(_SERIAL_BYTES)
+
+
+def cluster_of(stamp: bytes) -> bytes:
+    """The tag of a stamp or ballot."""
+    return stamp[:_CLUSTER_BYTES]
+
+
+def instant_of(stamp: bytes) -> int:
+    """The instant of a stamp or ballot; 0 for b""."""
+    return int.from_bytes(stamp[_CLUSTER_BYTES:_INSTANT_END])
+
+
+def term_of(stamp: bytes) -> bytes:
+    """The term of a stamp or ballot; b"" if it is of a plain SET."""
+    return stamp[_ROOT_BYTES:_TERM_END]
+
+
+def is_plausible(stamp: bytes) -> bool:
+    """Whether bytes from outside are a stamp that leaves room for all later ones."""
+    has_size = len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES)
+    return has_size and instant_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"
+
+
+def counting(stamps: Iterable[bytes]) -> set[bytes]:
+    """Those stamps of a key's siblings whose values count; b"" stands for no stamp."""
+    return {*{cluster_of(stamp): stamp for stamp in sorted(stamps)}.values()}

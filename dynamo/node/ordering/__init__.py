@@ -1,0 +1,30 @@
+"""Makes the commands on one key of a strict Redis database linearizable.
+
+An update reads a majority and then writes to one anyway. With a ballot on the read and a stamp on
+the write (`core/stamps.py`), these are the two phases of Paxos, at no further message.
+
+    modes.py                          which updates are ordered, and which merge
+    terms.py                          the coordinator: its terms and ballots
+    acceptor.py                       the replica: which ballots and stamps it admits
+    ../requests/updates/ordered.py    the steps of one update
+
+The rules
+=========
+1. A replica promises a term for each partition, and one floor. Both are durable before it answers.
+   A coordinator stores its own promise first, so a replica that loses its disk finds it again.
+2. An ordered update reads a majority that has promised its term and its floor. Replicas refuse the
+   reads and writes of lower terms. So it finds all that earlier terms will ever acknowledge.
+3. It is also built on the earlier updates of its own term, which are in its coordinator's copy.
+4. A plain SET reads a majority through any primary, and gets a stamp above all that it finds.
+   Replicas refuse it if it is not above their floor.
+5. A replica that drops a stamp raises its floor to it (`storage/promises.py`), and every new stamp
+   is above the floors of a majority. So what is left of a collected key hides no later write.
+6. An update that changes nothing answers only from a state that is final (`Stamping`). Otherwise it
+   writes the same content under a new stamp. One that finds its key expired writes a tombstone.
+7. A stamped write may lose, and takes with it what it has replaced. So it replaces a value without
+   a stamp only if a majority had that value when they admitted the ballot.
+8. Repair, hints and anti-entropy ignore promises, since their answers count towards no quorum.
+
+No rule relies on a clock. The floor follows the time only so that a SET which is stranded on one
+replica cannot take effect long after a later delete.
+"""

@@ -1,0 +1,93 @@
+"""Decides how an update relates to the concurrent ones of its key."""
+
+import enum
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import DATABASES
+from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
+from dynamo.core.datatypes.operations import Update, has_one_winner, only_overwrites
+from dynamo.core.ids import Key, encode_bucket
+from dynamo.core.quorum import ReadQuorum, WriteQuorum, are_majorities
+from dynamo.errors import QuorumTooLarge
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.storage.level_lock import LevelLock
+
+ORDERING_LEVEL: Final = 4
+
+_DATABASES: Final = frozenset(DATABASES)
+
+
+class UpdateMode(enum.Enum):
+    """Each mode says whether its updates get a stamp, and whether they need a term.
+
+    Attributes:
+        MERGE: it is joined with concurrent updates.
+        CLAIM: likewise, but it has one winner. The term keeps it from winning beside an ordered
+            update while the nodes learn of a new level or of new properties.
+        OVERWRITE: a plain SET in a strict database.
+        ORDERED: any other update there.
+    """
+
+    MERGE = False, False
+    CLAIM = False, True
+    OVERWRITE = True, False
+    ORDERED = True, True
+
+    def __init__(self, is_stamped: bool, needs_term: bool) -> None:
+        self.is_stamped = is_stamped
+        self.needs_term = needs_term
+
+
+class UpdateModes:
+    """Follows the level, the properties and the shares of the Redis databases.
+
+    Attributes:
+        strict: the databases whose updates are ordered, by type and name.
+    """
+
+    def __init__(self, view: ClusterView, lock: LevelLock, renew_actor: Callable[[], None]) -> None:
+        self._view = view
+        self._lock = lock
+        self._renew_actor = renew_actor
+        self.strict = self._strict_now()
+        view.on_change.append(self._on_fact)
+
+    def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
+        """The mode of an update with these quorums."""
+        bucket = key[:2]
+        if bucket in self.strict and are_majorities(read, write):
+            overwrites = all(map(only_overwrites, update.operations))
+            return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
+        if self.claims_need_terms(key) and any(map(has_one_winner, update.operations)):
+            return UpdateMode.CLAIM
+        return UpdateMode.MERGE
+
+    def claims_need_terms(self, key: Key) -> bool:
+        """All nodes are prepared for a level before the first of them orders an update."""
+        return key[:2] in _DATABASES and self._lock.level >= ORDERING_LEVEL
+
+    def _on_fact(self, fact: Fact) -> None:
+        if fact.name[:1] in (LEVEL, PROPERTIES, TYPE, REGIONS):
+            before, self.strict = self.strict, self._strict_now()
+            if before.keys() - self.strict.keys():
+                # Otherwise an increment could continue the run of an update that then loses.
+                self._renew_actor()
+
+    def _strict_now(self) -> dict[tuple[bytes, bytes], Properties]:
+        view = self._view
+        return {
+            database: properties
+            for database in (DATABASES if view.level >= ORDERING_LEVEL else ())
+            if (properties := view.properties.of(database)) is not None
+            and _has_majorities(properties)
+            and view.regions.book.share_of(encode_bucket(database)) is None
+        }
+
+
+def _has_majorities(properties: Properties) -> bool:
+    try:
+        return are_majorities(properties.read_quorum(), properties.write_quorum())
+    except QuorumTooLarge:
+        return False

@@ -1,0 +1,204 @@
+"""A coordinator's side of the ordering: the terms that it holds, and the ballots of its updates.
+
+A term is no lease. Each update reads a majority under it, and so finds out if it is over.
+
+A new term makes replicas refuse the writes of the old one, whose outcome is then unknown. So a node
+first asks the others to end their terms, and waits for their updates. That is only a courtesy: no
+promise depends on it.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core import stamps
+from dynamo.core.figures import Count, Figure, Gauge
+from dynamo.core.ids import NodeId
+from dynamo.node.calls import Send, call_all, committed
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.ordering.acceptor import Acceptor
+from dynamo.node.part import Asked, Handlers, Part
+from dynamo.rpc.messages.ordering import EndTerm, Promised
+
+FLOOR_LAG_US: Final = 10_000_000
+"""The floor rises in such steps, and stays one or two of them behind the cluster's time."""
+
+HANDOVER_S_MAX: Final = 0.5
+
+
+class Term:
+    """A term in which this node coordinates a partition.
+
+    Attributes:
+        name: as in stamps.
+        last_stamps: of each key that an update of this term has written, while others are at work.
+        is_over: no further update may be stamped in it.
+    """
+
+    def __init__(self, partition: int, name: bytes) -> None:
+        self.partition = partition
+        self.name = name
+        self.last_stamps: dict[bytes, bytes] = {}
+        self.is_over = False
+        self._at_work: dict[bytes, int] = {}
+        self._on_idle: dict[NodeId, Callable[[], None]] = {}
+
+    def enter(self, key: bytes) -> None:
+        """An update begins its read."""
+        self._at_work[key] = self._at_work.get(key, 0) + 1
+
+    def leave(self, key: bytes) -> None:
+        """An update has ended."""
+        if others := self._at_work.pop(key) - 1:
+            self._at_work[key] = others
+            return
+        self.last_stamps.pop(key, None)
+        while self._on_idle and not self._at_work:
+            self._on_idle.popitem()[1]()
+
+    def end(self, successor: NodeId, on_idle: Callable[[], None]) -> None:
+        """Stamp nothing more, and call `on_idle` when all updates have ended."""
+        self.is_over = True
+        if given_up := self._on_idle.pop(successor, None):
+            given_up()
+        if self._at_work:
+            self._on_idle[successor] = on_idle
+        else:
+            on_idle()
+
+
+class Terms(Part):
+    """The terms of one process. Keys are encoded."""
+
+    def __init__(
+        self,
+        view: ClusterView,
+        acceptor: Acceptor,
+        send: Send,
+        passed_ms: Callable[[], int],
+        *,
+        cluster_name: str,
+        drawn: bytes,
+    ) -> None:
+        """Hold no term yet. `drawn` are random bytes that no other process has."""
+        self.acceptor = acceptor
+        self._view = view
+        self._promises = acceptor.promises
+        self._partition_of = view.ring.partition_of
+        self._send = send
+        self._passed_ms = passed_ms
+        self._clock_s = asyncio.get_running_loop().time
+        self._cluster_name = cluster_name
+        self._cluster = b""
+        self._process = self._serial = stamps.first_serial(drawn)
+        self._offset_us = 0
+        self._terms: dict[int, Term] = {}
+        self._locks: dict[int, asyncio.Lock] = {}
+        self._begun = 0
+        view.on_placement.append(self._on_placement)
+
+    def handlers(self) -> Handlers:
+        return {EndTerm: self._end}
+
+    def figures(self) -> Sequence[Figure]:
+        return [
+            Gauge(
+                "coordinated_partitions",
+                "partitions whose ordered Redis commands this node coordinates",
+                lambda: sum(map(self.is_current, self._terms.values())),
+            ),
+            Count(
+                "coordinator_changes",
+                "times that this node became the coordinator of a partition",
+                lambda: self._begun,
+            ),
+        ]
+
+    def _on_placement(self) -> None:
+        self._cluster = stamps.cluster_tag(self._cluster_name, self._view.placement.born_ms)
+        for term in self._terms.values():
+            term.is_over |= self._view.me not in self._view.placement.replicas[term.partition]
+
+    # -- ballots and stamps ----------------------------------------------------------------------
+
+    def held(self, key: bytes) -> Term | None:
+        """The term in which this node coordinates a key, as far as it knows."""
+        term = self._terms.get(self._partition_of(key))
+        return term if term is not None and self.is_current(term) else None
+
+    def is_current(self, term: Term) -> bool:
+        """Whether this node has neither ended a term nor heard of a higher one."""
+        return not term.is_over and self._promises.terms[term.partition] == term.name
+
+    def ballot_in(self, term: Term) -> bytes:
+        """That of an ordered update; b"" if `prepare` has to come first."""
+        floor_us = self._floor_us()
+        if not self._promises.has_promised(term.partition, term.name, floor_us):
+            return b""
+        return stamps.term_ballot(self._cluster, floor_us, term.name)
+
+    def set_ballot(self) -> bytes:
+        """That of a plain SET.
+
+        If the floor is ahead of the time, as after clocks were set back, instants go on from there.
+        """
+        clock_us = int(self._clock_s() * 1e6)
+        instant_us = max(1000 * self._passed_ms(), clock_us + self._offset_us)
+        if instant_us <= self._promises.floor_us:
+            instant_us = self._promises.floor_us + FLOOR_LAG_US
+            self._offset_us = instant_us - clock_us
+        return stamps.set_ballot(self._cluster, instant_us)
+
+    def stamp(self, base: bytes, ballot: bytes) -> bytes:
+        """A new stamp."""
+        self._serial += 1
+        return stamps.stamp_after(base, ballot, self._serial)
+
+    def _floor_us(self) -> int:
+        by_time_us = (1000 * self._passed_ms() // FLOOR_LAG_US - 1) * FLOOR_LAG_US
+        return max(by_time_us, self._promises.floor_us)
+
+    # -- a change of coordinator -----------------------------------------------------------------
+
+    async def prepare(self, key: bytes) -> None:
+        """Begin a term for a key unless this node holds one, and store the own promise.
+
+        Raises:
+            DynamoError: the disk failed.
+        """
+        partition = self._partition_of(key)
+        async with self._locks.setdefault(partition, asyncio.Lock()):
+            floor_us = 0
+            if (term := self.held(key)) is None:
+                highest, floor_us = await self._end_others(key, partition)
+                term = Term(partition, stamps.term_after(highest, self._process))
+                self._terms[partition] = term
+                self._begun += 1
+            if not self.ballot_in(term):
+                floor_us = max(floor_us, self._floor_us())
+                await committed(partial(self._promises.promise, {partition: term.name}, floor_us))
+
+    async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
+        """Returns the highest term and floor that the nodes in reach have promised."""
+        view = self._view
+        nodes = {view.me, *view.primaries(key), self.acceptor.coordinators.get(partition, view.me)}
+        requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
+        replies = await call_all(self._send, requests, HANDOVER_S_MAX)
+        told = [one for one in replies.values() if isinstance(one, Promised)]
+        told.append(self.acceptor.promised([partition]))
+        return max(term for one in told for term in one.terms), max(one.floor_us for one in told)
+
+    def _end(self, request: EndTerm, asked: Asked) -> None:
+        def answer() -> None:
+            asked.respond(self.acceptor.promised([request.partition]))
+
+        if (term := self._terms.get(request.partition)) is None:
+            answer()
+        else:
+            term.end(asked.node, answer)
+
+    def refused(self, key: bytes, stamp: bytes) -> None:
+        """A replica has refused a write. If it was of the present term, that is over."""
+        if (term := self.held(key)) is not None and term.name == stamps.term_of(stamp):
+            term.is_over = True

@@ -1,0 +1,148 @@
+"""The steps that ordering adds to an update. The numbers are the rules in `node/ordering/`.
+
+Until it has its stamp, an update has had no effect. So whatever stands in its way until then raises
+`Outranked`, and the writer begins it again, perhaps at another coordinator.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from dynamo.core.codec import stamp_of
+from dynamo.core.ids import Actor, NodeId
+from dynamo.core.siblings import EMPTY, Context, Siblings
+from dynamo.core.stamps import Stamping, cluster_of, term_of
+from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
+from dynamo.node.ordering.terms import Term
+from dynamo.node.requests.environment import Environment
+from dynamo.node.requests.job import AnyJob
+
+PAUSE_S_MIN: Final = 0.002
+PAUSE_S_MAX: Final = 0.2
+
+
+class Unreplicated(Outranked):
+    """A majority must store the state of the job before its update may replace it (rule 7)."""
+
+
+def take_ballot(env: Environment, job: AnyJob) -> bool:
+    """Give a job the ballot for its read, if it needs one. False if `await_ballot` has to."""
+    if job.mode.needs_term:
+        if (term := env.terms.held(job.encoded)) is None:
+            return False
+        job.ballot = env.terms.ballot_in(term)
+        if not job.ballot:
+            return False
+        job.term = term
+        term.enter(job.encoded)
+    elif job.mode.is_stamped:
+        job.ballot = env.terms.set_ballot()
+    return True
+
+
+async def await_ballot(env: Environment, job: AnyJob) -> None:
+    """As `take_ballot`, and become the coordinator of the key for it."""
+    if take_ballot(env, job):
+        return
+    try:
+        async with asyncio.timeout_at(job.deadline_s):
+            await env.terms.prepare(job.encoded)
+    except TimeoutError:
+        raise DeadlineExceeded(definite=True) from None
+    if not take_ballot(env, job):
+        raise Outranked
+
+
+def stamping(env: Environment, job: AnyJob, found: Siblings) -> Stamping | None:
+    """Give a job its stamp. `found` is what it has read, merged with the own copy.
+
+    A claim only shows the stamp to the replicas, and its value gets none.
+    """
+    base, unstamped = _base_of(found, cluster_of(job.ballot))
+    job.stamp = env.terms.stamp(base, job.ballot)
+    if job.term is not None:
+        _check_term(env, job, job.term, base)
+    elif not env.terms.acceptor.admits(job.encoded, job.stamp):
+        raise Outranked
+    if not job.mode.is_stamped:
+        return None
+    is_agreed = _is_agreed(job, found)
+    if unstamped and not (is_agreed or _is_replicated(job, unstamped)):
+        job.state = found
+        raise Unreplicated
+    return Stamping(job.stamp, b"" if unstamped else base, is_agreed)
+
+
+def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
+    """The highest stamp of this cluster, and a context of the values that have none."""
+    base, unstamped = b"", dict[Actor, int]()
+    for actor, (counter, values) in state.entries.items():
+        for value in values:
+            if not (stamp := stamp_of(value)).startswith(cluster):
+                unstamped[actor] = counter
+            elif stamp > base:
+                base = stamp
+    return base, unstamped
+
+
+def _check_term(env: Environment, job: AnyJob, term: Term, base: bytes) -> None:
+    if term_of(base) > term.name:  # repair has brought it before any replica has refused
+        env.terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
+    if job.mode.is_stamped and base < term.last_stamps.get(job.encoded, b""):
+        term.is_over = True  # the own disk has failed, so rule 2 has to do the work of rule 3
+    if not env.terms.is_current(term):
+        raise Outranked
+
+
+def _is_agreed(job: AnyJob, found: Siblings) -> bool:
+    """While a partition moves, a read overlooks that a new replica holds nothing."""
+    if found.is_empty:
+        return True
+    is_moving = job.route is None or bool(job.route.preference.sets)
+    return job.holders > 0 and not is_moving and found.entries == job.state.entries
+
+
+def _is_replicated(job: AnyJob, dots: Context) -> bool:
+    if job.replicated is None:
+        return False
+    stamp, clock = job.replicated
+    is_as_high = term_of(stamp) == term_of(job.stamp) and (job.term or stamp <= job.stamp)
+    return bool(is_as_high) and clock.has_seen(dots)
+
+
+def note_written(job: AnyJob) -> None:
+    """The update's state is in the own copy, or on its way there."""
+    if job.term is not None and job.updated is not None and job.updated.is_stamped:
+        job.term.last_stamps[job.encoded] = job.stamp
+
+
+def release(job: AnyJob) -> None:
+    """An attempt of an update has ended."""
+    if (term := job.term) is not None:
+        job.term = None
+        term.leave(job.encoded)
+
+
+async def begin_again(env: Environment, job: AnyJob, error: Outranked, attempts: int) -> None:
+    """Learn what a replica has promised, and make a job ready for its next attempt.
+
+    Raises:
+        DeadlineExceeded: no time is left; definite.
+    """
+    release(job)
+    job.route = job.updated = job.minted_by = job.writing = None
+    job.state, job.has_read, job.sends_until_s = EMPTY, False, 0.0
+    job.ballot = job.stamp = job.written = b""
+    try:
+        async with asyncio.timeout_at(job.deadline_s):
+            if error.node:
+                with suppress(DynamoError):
+                    partition = env.view.ring.partition_of(job.encoded)
+                    await env.terms.acceptor.fetch(NodeId(error.node), [partition])
+            await asyncio.sleep(min(PAUSE_S_MIN * (2 ** min(attempts, 16) - 1), PAUSE_S_MAX))
+    except TimeoutError:
+        raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None
+
+
+def _ignore(_error: object) -> None:
+    """The promise binds this node at once, and nobody relies on its disk for it."""

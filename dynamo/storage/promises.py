@@ -1,0 +1,108 @@
+"""What a replica has promised to the coordinators of ordered updates (`node/ordering/`).
+
+That is a term for each partition, and one floor. Both only rise. They are rows of `META`, so a full
+disk takes them.
+
+As a `Companion`, this raises the floor to each stamp that a copy loses without a higher one in its
+place: when a dead key is collected, or a write that merges replaces the value. So the next stamp of
+that key outranks whatever other replicas still hold of it.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from dynamo.core.codec import stamps_in
+from dynamo.core.stamps import INSTANT_US_MAX, instant_of
+from dynamo.errors import StorageError
+from dynamo.storage.companions import Change
+from dynamo.storage.engine import Engine, OnCommit, Operation, Put, Table
+
+_FLOOR: Final = b"floor"
+_TERM: Final = b"term/%d"
+
+
+class PromiseStore:
+    """The promises of one node. They bind it at once, and are confirmed only when durable.
+
+    Attributes:
+        terms: the highest of each partition; b"" if there was none.
+        floor_us: no plain SET up to this instant is accepted.
+    """
+
+    def __init__(self, engine: Engine, partitions: int, stamped_prefix: bytes) -> None:
+        """Load the promises. Only keys that begin with `stamped_prefix` can have stamps.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        self._engine = engine
+        self._stamped_prefix = stamped_prefix
+        self.terms = [engine.get(Table.META, _TERM % one) or b"" for one in range(partitions)]
+        self.floor_us = int.from_bytes(engine.get(Table.META, _FLOOR) or b"")
+        self._durable_terms = list(self.terms)
+        self._durable_floor_us = self.floor_us
+
+    def has_promised(self, partition: int, term: bytes, floor_us: int) -> bool:
+        """Whether exactly this is promised, and durable."""
+        return (
+            term == self.terms[partition] == self._durable_terms[partition]
+            and floor_us == self.floor_us == self._durable_floor_us
+        )
+
+    def promise(self, terms: Mapping[int, bytes], floor_us: int, on_done: OnCommit) -> None:
+        """Raise the terms of some partitions and the floor, unless they are higher.
+
+        Raises:
+            Overloaded: too much waits for the disk.
+        """
+        terms = {one: max(term, self.terms[one]) for one, term in terms.items() if term}
+        floor_us = min(max(floor_us, self.floor_us), INSTANT_US_MAX)
+
+        def stored(error: StorageError | None) -> None:
+            if error is None:
+                self._durable_floor_us = floor_us
+                for partition, term in terms.items():
+                    self._durable_terms[partition] = term
+            on_done(error)
+
+        rows = [Put(Table.META, _TERM % one, term) for one, term in terms.items()]
+        self._engine.commit([*rows, _floor_row(floor_us)], stored)
+        self._raise_floor(floor_us)
+        for partition, term in terms.items():
+            self.terms[partition] = term
+
+    def _raise_floor(self, floor_us: int) -> None:
+        self.floor_us = max(floor_us, self.floor_us)
+
+    # -- as a companion --------------------------------------------------------------------------
+
+    def along(self, changes: Sequence[Change], batch: list[Operation]) -> Callable[[], None]:
+        """Store the floor with the changes that drop a stamp."""
+        lost_us = 0
+        for change in changes:
+            if change.before and change.key.startswith(self._stamped_prefix):
+                kept = stamps_in(change.after)
+                if not kept or b"" in kept:
+                    lost = {*stamps_in(change.before)}.difference(kept)
+                    lost_us = max([lost_us, *map(instant_of, lost)])
+        if lost_us <= self._durable_floor_us:
+            return _nothing
+        floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)
+        batch.append(_floor_row(floor_us))
+        return partial(self._raise_floor, floor_us)
+
+    def remembers(self, key: bytes) -> bool:
+        """It knows no keys."""
+        return False
+
+    def in_doubt(self, place: bytes) -> None:
+        """A floor that is higher than needed does no harm."""
+
+
+def _floor_row(floor_us: int) -> Put:
+    return Put(Table.META, _FLOOR, floor_us.to_bytes(8))
+
+
+def _nothing() -> None:
+    pass
