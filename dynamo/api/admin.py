@@ -146,16 +146,26 @@ class Admin:
 
     # -- one key; all but `held` raise `UnknownBucketType` -----------------------------------------
 
-    def place(self, key: Key) -> Place:
-        """The preference list of a key."""
+    async def place(self, key: Key) -> Place:
+        """The preference list of a key, and its coordinator."""
         n = self._buckets.properties(key.bucket_type, key.bucket).n_val
         preferred = self._view.preference_list(encode_key(key), n)
+        term, coordinator = await self._coordinator_of(key)
         return Place(
             partition=self._view.ring.partition_of(encode_key(key)),
             n_val=n,
             primaries=[*map(self._holder, preferred.primaries)],
             stand_ins=[*map(self._holder, preferred.stand_ins)],
+            coordinator=coordinator,
+            term=term,
         )
+
+    async def _coordinator_of(self, key: Key) -> tuple[int, NodeId | None]:
+        """The highest term that a node holds for a key, and that node."""
+        if not self._node.modes.claims_need_terms(key):
+            return 0, None
+        terms = await self._node.reports.inquiry.ask("term", int, encode_key(key))
+        return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
     def _holder(self, node: NodeId) -> Holder:
         record = self._view.membership.get(node)

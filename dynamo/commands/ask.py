@@ -65,6 +65,8 @@ async def locate(target: Target, console: Console, *, as_json: bool) -> Exit:
         return Exit.DONE
     located = checked(report, Located)
     console.print(f"partition {located.partition}")
+    if located.coordinator is not None:
+        console.print(f"{located.coordinator} coordinates it, in term {located.term}")
     table = table_of("node", "holds it as", "HTTP", "the asked node thinks it")
     for holder in located.primaries:
         table.add_row(*_row(holder, "primary"))

@@ -46,6 +46,8 @@ def print_receipt(console: Console, receipt: Receipt) -> None:
 
 def _headline(what: str, account: Account) -> str:
     by = f"{what} coordinated by {account.coordinator}"
+    if account.term is not None:
+        by += f" in term {account.term}"
     if account.forwarded_by is not None:
         by += f" for {account.forwarded_by}"
     if account.met_ms is None:

@@ -78,6 +78,7 @@ class Account:
         hints: hints that the coordinator keeps itself because no stand-in was available.
         forwarded_by: the node that received the request, if not the coordinator.
         hop_ms: time that forwarding to the coordinator and back added.
+        term: of the coordinator, if the write was ordered. It rises with each new coordinator.
     """
 
     coordinator: NodeId
@@ -89,6 +90,7 @@ class Account:
     hints: tuple[ReplicaAnswer, ...] = ()
     forwarded_by: NodeId | None = None
     hop_ms: float | None = None
+    term: int | None = None
 
     @property
     def acks(self) -> int:
@@ -139,6 +141,7 @@ def _account_json(account: Account) -> dict[str, object]:
         "coordinator": account.coordinator,
         "forwarded_by": account.forwarded_by,
         "hop_ms": account.hop_ms,
+        "term": account.term,
         "version": account.version or None,
         "met_ms": account.met_ms,
         "took_ms": account.took_ms,
@@ -191,6 +194,7 @@ def _account(said: object) -> Account | None:
         hints=_answers(fields.get("hints")),
         forwarded_by=_node_or_none(fields.get("forwarded_by")),
         hop_ms=_ms(fields.get("hop_ms")),
+        term=term if type(term := fields.get("term")) is int else None,
     )
 
 

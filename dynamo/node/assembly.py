@@ -297,6 +297,7 @@ class Assembly(ABC):
         self.statistics.add([*self.stats.figures, *(f for p in self._parts for f in p.figures())])
         self.figures = self.statistics.figures
         self.reports = self._make_reports(recorder)
+        self.reports.inquiry.offers["term"] = self.terms.number_held
         self._parts.append(self.reports)
         self.dispatch.serve(self._parts)
 

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context
+from dynamo.core.codec import clock_of, decode_siblings, decode_value, encode_context, stamp_of
 from dynamo.core.datatypes.as_objects import rendered
 from dynamo.core.datatypes.merging.overlay import as_one, shown_of
 from dynamo.core.datatypes.versions import to_version
@@ -20,7 +20,8 @@ from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorum import Conflicts
 from dynamo.core.receipts import version_tag
 from dynamo.core.reports.fields import Whole
-from dynamo.core.siblings import EMPTY, Siblings
+from dynamo.core.siblings import EMPTY, Encoded, Siblings
+from dynamo.core.stamps import counting
 from dynamo.core.values import TOUCH_TYPE, Value
 
 EXCERPT_BYTES_MAX: Final = 256 * 1024
@@ -40,6 +41,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         is_whole: if not, this has only the beginning of the body, and no metadata.
         links: bucket, key and tag of each.
         datatype: its kind, and then the body is this version's value; empty for a plain object.
+        stamp: in hex, if it is of a strict Redis database. Only a key's highest stamp counts.
     """
 
     deleted: bool
@@ -54,6 +56,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     indexes: Sequence[tuple[str, str]]
     links: Sequence[Sequence[str]]
     datatype: str = ""
+    stamp: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")] = ""
 
 
 class _Entry(Struct, frozen=True, array_like=True):
@@ -145,13 +148,13 @@ def excerpt_of(encoded: bytes, now_ms: int, hint_for: NodeId | None = None) -> E
     siblings: dict[Actor, list[Sibling]] = {actor: [] for actor in state.entries}
     for dot, data in state.dots():
         value = touched.get(dot) or decode_value(data)
-        siblings[dot.actor].append(_sibling(value, len(data), bytes_max, now_ms))
+        siblings[dot.actor].append(_sibling(value, data, bytes_max, now_ms))
     entries = [_Entry(actor, seen, siblings[actor]) for actor, seen in state.seen().items()]
     return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
-def _sibling(value: Value, size_bytes: int, bytes_max: int, now_ms: int) -> Sibling:
-    datatype = ""
+def _sibling(value: Value, data: Encoded, bytes_max: int, now_ms: int) -> Sibling:
+    size_bytes, datatype = len(data), ""
     if value.datatype_state and (lives := to_version(value).lives):
         content = as_one(shown_of(lives, now_ms, now_ms)) or lives[-1]
         value = rendered(value, content)
@@ -172,6 +175,7 @@ def _sibling(value: Value, size_bytes: int, bytes_max: int, now_ms: int) -> Sibl
         indexes=value.indexes if is_whole else (),
         links=[[name.decode("utf-8", "surrogateescape") for name in link] for link in links],
         datatype=datatype,
+        stamp=stamp_of(data).hex(),
     )
 
 
@@ -189,7 +193,9 @@ def copies_of(
     # A copy that lacks nothing comes last, since it knows all touches.
     ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
     known = {dot: value for one in ordered for dot, value in one.siblings().items()}
-    live = [dot for dot, _ in merged.dots() if dot in known]
+    stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}
+    highest = counting(stamps.values())
+    live = [dot for dot, stamp in stamps.items() if stamp in highest]
     dots = sorted(((known[dot].modified_at_ms, dot) for dot in live), reverse=True)
     rank = {node: place for place, node in enumerate(route.preference.primaries)}
     places: list[tuple[NodeId, NodeId | None]] = [*((node, None) for node in rank), *route.slots]

@@ -107,12 +107,16 @@ class Place(Struct, frozen=True, kw_only=True):
     Attributes:
         primaries: the nodes that hold it, in order.
         stand_ins: the nodes that replace unreachable primaries, in order.
+        coordinator: orders its commands now; null if none does, and outside of Redis databases.
+        term: that node's term, which rises with each new coordinator of the partition.
     """
 
     partition: Whole
     n_val: Whole = 0
     primaries: Sequence[Holder]
     stand_ins: Sequence[Holder]
+    coordinator: NodeId | None = None
+    term: Whole = 0
 
 
 class Rights(Struct, frozen=True, kw_only=True):

@@ -127,6 +127,10 @@ class Terms(Part):
         term = self._terms.get(self._partition_of(key))
         return term if term is not None and self.is_current(term) else None
 
+    def number_held(self, key: bytes) -> int:
+        """The number of that term; 0 if there is none."""
+        return stamps.term_number(term.name) if (term := self.held(key)) else 0
+
     def is_current(self, term: Term) -> bool:
         """Whether this node has neither ended a term nor heard of a higher one."""
         return not term.is_over and self._promises.terms[term.partition] == term.name

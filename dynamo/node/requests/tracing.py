@@ -22,6 +22,7 @@ from dynamo.core.receipts import (
     encode_receipt,
     version_tag,
 )
+from dynamo.core.stamps import term_number, term_of
 from dynamo.errors import CodecError, DynamoError, PeerLost, RequestError
 from dynamo.rpc.messages.base import Done, Reply
 
@@ -152,6 +153,7 @@ class Notes:
         self._began_s = clock_s()
         self._met_s: float | None = None
         self._version = ""
+        self._term: int | None = None
         self._replicas: dict[NodeId, _Note] = {}
         self._repairs: dict[NodeId, _Note] = {}
         self._hints: list[_Note] = []
@@ -161,6 +163,7 @@ class Notes:
         return Account(
             coordinator=self._me,
             version=self._version,
+            term=self._term,
             met_ms=None if self._met_s is None else _ms(self._met_s - self._began_s),
             took_ms=_ms(self._took_s()),
             replicas=tuple(note.answer() for note in self._replicas.values()),
@@ -180,8 +183,9 @@ class Notes:
         """The quorum is met."""
         self._met_s = self._clock_s()
 
-    def of_version(self, clock: bytes) -> None:
-        """Set the clock of what the read returns or the write stores."""
+    def of_version(self, clock: bytes, stamp: bytes = b"") -> None:
+        """Set the clock of what the read returns or the write stores, and the write's stamp."""
+        self._term = term_number(term_of(stamp)) or None
         self._version = version_tag(clock)
 
     # -- replicas --------------------------------------------------------------------------------

@@ -36,6 +36,7 @@ _ACCOUNT: Final = record(
     hints=_asked("Hints that the coordinator keeps itself."),
     forwarded_by=of("The node that had the request, if another coordinated it.", TEXT),
     hop_ms=of("Milliseconds that forwarding took.", NUMBER),
+    term=of("That of the coordinator of an ordered write.", NUMBER),
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {

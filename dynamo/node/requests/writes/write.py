@@ -172,7 +172,7 @@ class Write:
             self._tally.succeeded(node)
 
     def _note_start(self, notes: Notes) -> None:
-        notes.of_version(clock_of(self._state))
+        notes.of_version(clock_of(self._state), self._stamp)
         for node, stands_in_for in self._waiting.items():
             notes.asked(node, stands_in_for)
 
